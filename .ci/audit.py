@@ -3,8 +3,6 @@
 If pip-audit gives no report, as without a reachable vulnerability database, this prints its error and succeeds.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -5,8 +5,6 @@ umask 077, the C locale and an unusual time zone. As in an old container, the ke
 the source of mount ids and creation times. Needs Linux and user namespaces, which some distributions reserve for root.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

@@ -1,7 +1,5 @@
 """pytest configuration: the choice of suites and sizes, working directories, a bytecode cache, and seeds in reports."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 import unittest

@@ -1,7 +1,5 @@
 """Captures log events during a test."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.logger import globalLogPublisher

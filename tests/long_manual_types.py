@@ -1,7 +1,5 @@
 """Type-checks the manual's Python and JavaScript examples, as a user's editor would."""
 
-from __future__ import annotations
-
 import importlib.util
 import re
 import shutil

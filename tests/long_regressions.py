@@ -1,7 +1,5 @@
 """Regression tests that need long simulations."""
 
-from __future__ import annotations
-
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 

@@ -12,8 +12,6 @@ becomes `a`, or `a < b < c` becomes `b < c`. Tests miss the last kind most often
 live and long tests that reach its line in any process, the fastest first, for about `--seconds`.
 """
 
-from __future__ import annotations
-
 import argparse
 import ast
 import builtins

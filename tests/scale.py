@@ -1,7 +1,5 @@
 """Test sizes. Small networks are the default, and `pytest --full` selects the large ones."""
 
-from __future__ import annotations
-
 is_full = False
 """Whether --full was given. It is set before any test is collected."""
 

@@ -1,7 +1,5 @@
 """Helpers for tests that are skipped, or behave differently, on some operating systems."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import importlib.util

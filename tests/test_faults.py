@@ -1,7 +1,5 @@
 """Regression tests for the known faults of the first version of this program."""
 
-from __future__ import annotations
-
 import json
 
 from twisted.internet.error import CannotListenError, ConnectionDone

@@ -1,7 +1,5 @@
 """Checks that the modules, names and links mentioned in docstrings, comments and the docs exist."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator

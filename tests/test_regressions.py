@@ -1,7 +1,5 @@
 """Regression tests for fixed bugs."""
 
-from __future__ import annotations
-
 import attrs
 from twisted.internet.testing import MemoryReactorClock
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """Tests for `twisted_p2p.testing`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

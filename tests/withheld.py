@@ -3,8 +3,6 @@
 A test that needs an invalid frame on the wire calls `disable_guard`. A test of the guard calls `take`.
 """
 
-from __future__ import annotations
-
 import traceback
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """A Sphinx extension that adds what Markdown cannot express: search targets for names, and hints for the layout."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

@@ -5,8 +5,6 @@ that is not a page of the manual, such as an example or CONTRIBUTING.md, gets a 
 source folder, so the start page and these pages exist there as temporary `.myst` files during the build.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 from collections.abc import Iterator

@@ -22,8 +22,6 @@ The senders first broadcast 50 messages, so that the broadcast tree has formed. 
 at about 0.3 µs per delivery. The command exits with 1 if a message is lost, reordered or duplicated.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import subprocess

@@ -7,8 +7,6 @@ message arrives once and in order. The other peer broadcasts 20 messages a secon
 `on_message`. Use `--messages 200000 --bundle 1` for single messages, which are much slower to read.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import subprocess

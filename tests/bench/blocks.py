@@ -13,8 +13,6 @@ For GossipSub, pass `--gossipsub FOLDER` after this command in that folder:
 Exits with 1 if twisted_p2p has missed a delivery.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import json

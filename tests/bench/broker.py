@@ -1,7 +1,5 @@
 """Runs a private NATS or Redis server, for the comparisons with them."""
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import ipaddress

@@ -7,8 +7,6 @@
 answers locally. That makes 60 per broadcast. The results depend only on the code, not on the machine or its load.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 from collections.abc import Sequence

@@ -12,8 +12,6 @@ With `--workers`, it measures the CPU time per message instead, over all process
 load. The workers take turns to send 40 messages per second in total, each to a group with one member.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

@@ -12,8 +12,6 @@ on all uplinks, divided by the receivers.
 The downloads are kept in `~/.cache/twisted_p2p-bench`.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

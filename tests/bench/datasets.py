@@ -1,7 +1,5 @@
 """Real JSON records from pinned packages, which pip and npm download once to the user's cache. None is installed."""
 
-from __future__ import annotations
-
 import csv
 import json
 import os

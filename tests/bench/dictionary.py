@@ -6,8 +6,6 @@ One process writes the values. A second process then joins and receives them all
 broadcast history. Each round uses new processes and data directories. Linux only.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

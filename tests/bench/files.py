@@ -17,8 +17,6 @@ Rely on the ratios, which come from one run on one machine. Requires sshd, scp a
 With the defaults, the file for many peers has 100 MB.
 """
 
-from __future__ import annotations
-
 import argparse
 import concurrent.futures
 import contextlib

@@ -11,8 +11,6 @@ starts of Python; "API" sends the same two requests from this process. Each firs
 CPU time is the total of all processes involved, and is less affected by other load than elapsed time.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import getpass

@@ -8,8 +8,6 @@ The baselines are a Twisted program with one TLS connection, and a NATS client i
 the bare Twisted program, or to an empty Python program. Memory is the proportional set size (PSS). Linux only.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import subprocess

@@ -11,8 +11,6 @@ The logs need about 3 GB of disk space. The command exits with 1 if a message is
 only.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

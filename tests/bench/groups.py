@@ -15,8 +15,6 @@ The workloads are:
 - joining: A peer without a trunk opens and joins a group. For the merge, three peers create one group at the same time.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import os

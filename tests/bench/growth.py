@@ -10,8 +10,6 @@ The real core and wire format are used, without TLS and TCP overhead. The cost o
 during it, minus the idle traffic for the same time. Results are deterministic for each seed.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import json

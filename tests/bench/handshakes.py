@@ -7,8 +7,6 @@ once both ends are authenticated. Memory is the growth of the process while `--c
 ratios rather than the absolute figures, which come from one run on one machine.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import re

@@ -11,8 +11,6 @@ and is skipped without root. Zenoh gets a column if `eclipse-zenoh` (PyPI) is in
 a shared machine to be published. The table `relay` is only printed. Linux only.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

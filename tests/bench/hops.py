@@ -6,8 +6,6 @@ The tree of each network forms under random delays. Every peer then broadcasts o
 links. The results depend only on the code, not on the machine or its load.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import sys

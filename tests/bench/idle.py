@@ -7,8 +7,6 @@ little CPU. A figure is the mean of the four followers. LAN discovery is not cou
 router. Needs Linux and root.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import tempfile

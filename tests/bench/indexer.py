@@ -7,8 +7,6 @@ a process of its own. It counts the bytes that its links receive, and its CPU ti
 everything and has switched to its log. In the last row, the reader's data directory has a full log.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

@@ -6,8 +6,6 @@ The node verifies and merges a signed record for each, and gets the position of 
 process's PSS. Linux only.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import tempfile

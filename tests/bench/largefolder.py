@@ -7,8 +7,6 @@ manifest. Traffic is the number of bytes on the loopback interface, so nothing e
 benchmark with `unshare -n sh -c 'ip link set lo up && python -m tests.bench.largefolder'`.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import random

@@ -12,8 +12,6 @@ networks run side by side. If the reported CPU use is near 100 %, repeat the run
 Exits with 1 if twisted_p2p delivers a message twice or out of order. Needs Linux and root.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import math

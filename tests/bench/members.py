@@ -7,8 +7,6 @@ Ed25519 keys run the real protocol code. Bytes are those of the member list fram
 CPU time; only saving and loading use a file.
 """
 
-from __future__ import annotations
-
 import argparse
 import tempfile
 import time

@@ -1,7 +1,5 @@
 """Reads CPU time, memory and loopback traffic from /proc, and describes the test environment. Linux only."""
 
-from __future__ import annotations
-
 import configparser
 import os
 import re

@@ -1,7 +1,5 @@
 """Controls a network of peer processes on this machine."""
 
-from __future__ import annotations
-
 import math
 import tempfile
 import time

@@ -6,8 +6,6 @@ Each peer is a process in its own network namespace. Bulk broadcasts saturate a 
 50 ms. The same small messages are sent at the same time in a second network, which has its own connection on that path.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import subprocess

@@ -7,8 +7,6 @@ with the mean of the others, without and with a browser. The browser then displa
 counted while messages are animated; a display shows 60 per second.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import sys

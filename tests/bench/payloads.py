@@ -8,8 +8,6 @@ round. A ratio is the median of the rounds' ratios to NATS. An *awaiting* sender
 The rows for 100 Mbit/s have two peers, limit the sender's uplink, and need root. Linux only.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

@@ -8,8 +8,6 @@ With 1,000 peers, that takes 7.5 CPU minutes and 2.5 GB. The rounds are `when_co
 peer, with 10 holders and 10 to 50 ms of latency, without TLS.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import sys

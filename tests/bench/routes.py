@@ -5,8 +5,6 @@
 All links have a delay of 10 ms. The results depend only on the code, not on the machine or its load.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import sys

@@ -15,8 +15,6 @@ is that of both processes, and of the NATS server. Linux only.
 A short run has 1,500 requests in a loop or 6,000 concurrent ones. The NATS clients also encode and decode the value.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

@@ -1,7 +1,5 @@
 """The benchmark scenarios, which are the same for every system and return their measurements."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Any

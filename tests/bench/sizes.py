@@ -17,8 +17,6 @@ Memory is the PSS. With --until-failed, it resumes as soon as all others have de
 in the meantime must fit in a log (256 MiB).
 """
 
-from __future__ import annotations
-
 import argparse
 import hashlib
 import itertools

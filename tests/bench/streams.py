@@ -6,8 +6,6 @@ Two processes with a `Network` each talk over loopback with TLS. The added memor
 the stream, minus the size before it. The exit code is 1 if either end adds more than 32 MB.
 """
 
-from __future__ import annotations
-
 import argparse
 import multiprocessing
 import re

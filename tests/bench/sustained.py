@@ -7,8 +7,6 @@ limit shows as a lower rate in the last sixth of the run than in the first. The 
 loss or a closed link.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import random

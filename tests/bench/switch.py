@@ -7,8 +7,6 @@ times, which a rename sets. rsync runs with --delay-updates --delete-after. The 
 first, because freeing their blocks is the slow part of a replacement. Set TMPDIR to choose the file system.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import os

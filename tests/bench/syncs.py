@@ -8,8 +8,6 @@ Afterwards, a lone peer on each disk broadcasts messages, and confirms each with
 disk of the images, which TMPDIR chooses. Needs Linux and root.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import tempfile

@@ -1,7 +1,5 @@
 """The systems under test: twisted_p2p, the bare relay, NATS and Zenoh, with optional features disabled."""
 
-from __future__ import annotations
-
 import attrs
 
 LOGS = ("off", "normal", "full")

@@ -12,8 +12,6 @@ which the event ends. The pause after a restart of the relay is therefore the me
 apart. The others are single samples.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import ctypes

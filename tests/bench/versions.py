@@ -14,8 +14,6 @@ turns, because a shared machine can change its speed within seconds. consumers: 
 directory that receives `--messages` records, for each API and each kind of consumer. Linux only.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -1,7 +1,5 @@
 """The commands that `p2p` suggests under --group."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import re

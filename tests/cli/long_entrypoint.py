@@ -1,7 +1,5 @@
 """The tests of `test_entrypoint.py` that take too long for the unit suite."""
 
-from __future__ import annotations
-
 from tests.cli.test_entrypoint import InspectionCommandCase, SendAndAskCase
 from twisted_p2p.cli.client import RequestRejected
 from twisted_p2p.run.exit_codes import EXIT_FAILURE

@@ -1,7 +1,5 @@
 """The tests of `test_file_commands.py` that take too long for the unit suite."""
 
-from __future__ import annotations
-
 import json
 
 from tests.cli.test_entrypoint import MemoryControlClient

@@ -1,7 +1,5 @@
 """The tests of `test_folder_commands.py` that take too long for the unit suite."""
 
-from __future__ import annotations
-
 from tests.cli.test_folder_commands import FolderCommandCase
 from tests.nodes.folders.trees import write_tree
 from twisted_p2p.run.exit_codes import EXIT_SUCCESS

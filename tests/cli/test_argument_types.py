@@ -1,7 +1,5 @@
 """`p2p` rejects arguments that it would ignore or misread."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 from pathlib import Path

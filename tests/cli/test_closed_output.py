@@ -1,7 +1,5 @@
 """A closed standard output ends only the commands that do nothing but print."""
 
-from __future__ import annotations
-
 import io
 
 from tests.cli.test_folder_commands import FolderCommandCase

@@ -1,7 +1,5 @@
 """Options and arguments in any order, and suggested commands that keep their audience."""
 
-from __future__ import annotations
-
 import io
 import shlex
 import sys

@@ -1,7 +1,5 @@
 """Tests for `p2p share`, `unshare` and `fetch` with folders, and their HTTP routes."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

@@ -1,7 +1,5 @@
 """Tests for formatting API responses as text."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.cli.formatting import TerminalColours, status_lines

@@ -1,7 +1,5 @@
 """Tests for `p2p id`."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import json

@@ -1,7 +1,5 @@
 """Tests for the progress bar."""
 
-from __future__ import annotations
-
 import errno
 import io
 from unittest import mock

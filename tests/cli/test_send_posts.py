@@ -1,7 +1,5 @@
 """`p2p send --store`, and posts in `p2p status` and `p2p follow`."""
 
-from __future__ import annotations
-
 import json
 from argparse import Namespace
 

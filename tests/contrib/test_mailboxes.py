@@ -1,7 +1,5 @@
 """Tests for the expiry and the capacity of the channel layer's queues and groups."""
 
-from __future__ import annotations
-
 import asyncio
 
 from twisted.internet.task import Clock

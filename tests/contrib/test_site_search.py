@@ -1,7 +1,5 @@
 """Tests for each step and wait of a process's search for receivers, with a mock `Network` and a scripted core."""
 
-from __future__ import annotations
-
 from concurrent.futures import Future
 from math import inf
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Puppets behind NAT, whose records state that they cannot be dialled."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

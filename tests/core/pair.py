@@ -1,7 +1,5 @@
 """Two connected PeerCores whose writes are delivered in an order that the test chooses."""
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Callable

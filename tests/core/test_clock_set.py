@@ -1,7 +1,5 @@
 """Tests for correcting the wall clock after records were sent or received with a wrong date."""
 
-from __future__ import annotations
-
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 

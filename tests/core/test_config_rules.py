@@ -1,7 +1,5 @@
 """Settings are corrected until they satisfy their relations."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests for estimating downtime when the wall clock is wrong at a start and corrected later."""
 
-from __future__ import annotations
-
 import random
 
 from msgspec.structs import replace

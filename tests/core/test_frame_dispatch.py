@@ -1,7 +1,5 @@
 """Tests for the responses to requests for known peers."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.core.puppet import Puppet, Stage

@@ -1,7 +1,5 @@
 """A leaving peer whose log ends with it waits while its broadcasts make progress, and reports what it discards."""
 
-from __future__ import annotations
-
 import attrs
 import msgspec
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """Tests for the periodic expiry of old state."""
 
-from __future__ import annotations
-
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 

@@ -1,7 +1,5 @@
 """Tests for invitations, including text mangled in transit and formats of later versions."""
 
-from __future__ import annotations
-
 import base64
 import random
 import textwrap

@@ -1,7 +1,5 @@
 """Tests for when a peer becomes a member of a network."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.core.puppet import OWN, Puppet, Stage

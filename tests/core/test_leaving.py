@@ -1,7 +1,5 @@
 """Tests for graceful departure."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.core.puppet import OWN, Line, Puppet, Stage

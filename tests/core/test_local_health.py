@@ -1,7 +1,5 @@
 """Tests for Lifeguard's local health score and its effect on timeouts."""
 
-from __future__ import annotations
-
 import attrs
 
 from tests.core.overlay.test_failure_detector import ALICE, BOB, CAROL, CONFIG, DAVE, PERIOD, TIMEOUT, DetectionCase

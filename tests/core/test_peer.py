@@ -1,7 +1,5 @@
 """Tests that a whole core keeps its limits and guarantees for any input."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import attrs

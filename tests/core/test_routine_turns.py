@@ -1,7 +1,5 @@
 """Tests for routine turns, which only append bundles and skip the end-of-turn work of the other components."""
 
-from __future__ import annotations
-
 import attrs
 
 from tests.core.broadcast.test_validation import ValidationCase

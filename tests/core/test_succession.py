@@ -1,7 +1,5 @@
 """An open network tells the successor of its genesis from another network at a member's address."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.sim.two_projects import two_projects

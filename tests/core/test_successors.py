@@ -1,7 +1,5 @@
 """Which former neighbours a leaving peer asks again. `tests.sim.leave_fuzz` plays whole departures."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """State that other peers cannot repair survives a power failure, and ordinary turns cause no sync."""
 
-from __future__ import annotations
-
 from tests.core.puppet import BEGINNING, OWN, Puppet, Stage
 from tests.core.test_resume import ALICE, BOB, NewcomerCase
 from twisted_p2p.core import wire

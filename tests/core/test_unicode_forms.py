@@ -1,7 +1,5 @@
 """Text from outside cannot make Unicode normalisation expensive."""
 
-from __future__ import annotations
-
 import ast
 import contextlib
 import unicodedata

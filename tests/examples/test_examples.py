@@ -1,7 +1,5 @@
 """The example programs stay out of each other's networks, and the recipes show them unchanged."""
 
-from __future__ import annotations
-
 import ast
 import re
 import runpy

@@ -1,7 +1,5 @@
 """The recipes and guides that promise to lose no work, run against the failures that they describe."""
 
-from __future__ import annotations
-
 import ast
 import re
 import sqlite3

@@ -1,7 +1,5 @@
 """python -m tests.fuzz TARGET: fuzz one target for a number of runs, or replay an input."""
 
-from __future__ import annotations
-
 import argparse
 import hashlib
 import importlib

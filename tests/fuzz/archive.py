@@ -1,7 +1,5 @@
 """Fuzzes archive requests and responses."""
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import tempfile

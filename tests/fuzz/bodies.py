@@ -1,7 +1,5 @@
 """Fuzzes bundle bodies through decoding, terminal rendering and the events file."""
 
-from __future__ import annotations
-
 import json
 import re
 import unicodedata

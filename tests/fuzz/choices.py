@@ -1,7 +1,5 @@
 """Derives decisions from bytes, so that mutating the bytes mutates a structured input."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 

@@ -1,7 +1,5 @@
 """Fuzzes the decompression of file data and of messages."""
 
-from __future__ import annotations
-
 import zlib
 from base64 import b64encode
 

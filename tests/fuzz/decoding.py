@@ -1,7 +1,5 @@
 """Fuzzes frame decoding, against Python's JSON parser and against a round trip through the encoder."""
 
-from __future__ import annotations
-
 import json
 
 import msgspec

@@ -1,7 +1,5 @@
 """Fuzzes the writes, requests and pages of a shared dictionary."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import zlib

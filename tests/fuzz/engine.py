@@ -1,7 +1,5 @@
 """A deterministic, dependency-free mutation engine that generates fuzz inputs."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator, Sequence
 

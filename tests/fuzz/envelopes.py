@@ -1,7 +1,5 @@
 """Fuzzes the envelopes of posts and receipts, both outside and inside their encryption."""
 
-from __future__ import annotations
-
 import contextlib
 
 from twisted_p2p.core.directory.metadata import POST_TOPIC

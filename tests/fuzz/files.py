@@ -1,7 +1,5 @@
 """Fuzzes the files that a peer reads from its own disk."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import tempfile

@@ -1,7 +1,5 @@
 """The fuzz target for folder manifests: whatever they contain, a fetch stays in its target and keeps local files."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sys

@@ -1,7 +1,5 @@
 """Fuzzes line splitting against a model that sees the whole stream."""
 
-from __future__ import annotations
-
 import base64
 
 from tests.fuzz.choices import Choices

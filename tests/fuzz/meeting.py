@@ -1,7 +1,5 @@
 """Fuzzes unauthenticated input: invitations and LAN discovery datagrams."""
 
-from __future__ import annotations
-
 import base64
 import json
 from typing import Any

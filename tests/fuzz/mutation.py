@@ -1,7 +1,5 @@
 """Mutates encoded frames."""
 
-from __future__ import annotations
-
 from tests.fuzz.choices import Choices
 
 PIECES = (

@@ -1,7 +1,5 @@
 """Fuzzes the command line of `p2p run`."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 

@@ -1,7 +1,5 @@
 """Fuzzes both ends of a piece link."""
 
-from __future__ import annotations
-
 from typing import Any, SupportsIndex
 
 from twisted.internet.defer import succeed

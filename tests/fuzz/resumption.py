@@ -7,8 +7,6 @@ seeds.
 python -m tests.fuzz.resumption [SEEDS [FIRST]]
 """
 
-from __future__ import annotations
-
 import random
 import sys
 import traceback

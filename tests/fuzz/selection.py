@@ -1,7 +1,5 @@
 """Corpus minimisation: selects the inputs that add coverage."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """Measures the memory of decoded values, and the sizes of the containers in an object graph."""
 
-from __future__ import annotations
-
 import functools
 import sys
 from collections import deque

@@ -1,7 +1,5 @@
 """Structure-aware fuzzing: mutates valid frames and bundles."""
 
-from __future__ import annotations
-
 from tests.core.puppet import message
 from tests.fuzz.bodies import fuzz_bodies
 from tests.fuzz.choices import Choices

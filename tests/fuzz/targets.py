@@ -1,7 +1,5 @@
 """The fuzz targets and their corpora."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

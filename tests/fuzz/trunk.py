@@ -1,7 +1,5 @@
 """Fuzzes either end of a trunk."""
 
-from __future__ import annotations
-
 from tests.fuzz.choices import Choices
 from twisted_p2p.core.actions import HandOver
 from twisted_p2p.core.trunks.naming import MAX_NAME_LENGTH

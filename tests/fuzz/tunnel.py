@@ -1,7 +1,5 @@
 """Fuzzes the applications at both ends of tunnel connections, and the timing of the trunk between them."""
 
-from __future__ import annotations
-
 from twisted.internet.error import ConnectionDone
 from twisted.internet.task import Clock
 

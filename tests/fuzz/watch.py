@@ -1,7 +1,5 @@
 """Runs fuzz inputs, and monitors their CPU time, memory growth and failures."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import signal

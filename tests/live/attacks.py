@@ -1,7 +1,5 @@
 """CPU and memory exhaustion attacks by an unauthenticated client or a malicious member."""
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import ctypes.util

@@ -4,8 +4,6 @@
 a few minutes and 400 MB. The tests need no network afterwards, and the host need not run systemd.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

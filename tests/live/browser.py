@@ -1,7 +1,5 @@
 """Drives a headless Chromium with the DevTools protocol over a pipe."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import fcntl

@@ -4,8 +4,6 @@ Serve `tests.live.chat_site:application`. `python -m tests.live.chat_site ROOM T
 LAYER_CONFIG holds the layer's CONFIG as JSON. With PRELOAD_SEND set, the layer is used during the import.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -11,8 +11,6 @@ The programs read none of this machine's settings, and the fixture `peers` stops
 is not installed.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -4,8 +4,6 @@ Peers keep dialling the ports of stopped peers, and other tests soon reuse these
 of two concurrent tests would sometimes merge.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import fcntl

@@ -5,8 +5,6 @@
 The peer with the seed "-" is the server. Each line on standard input names a command, which prints "NAME done".
 """
 
-from __future__ import annotations
-
 import inspect
 import random
 import sys

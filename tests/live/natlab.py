@@ -11,8 +11,6 @@ network are at 192.168.7.2, .3, …. Requires root, iproute2 and nftables.
         lab.reconnect(2)
 """
 
-from __future__ import annotations
-
 import atexit
 import os
 import shutil

@@ -14,8 +14,6 @@ The switch forwards some tens of thousands of frames per second: enough for faul
 benchmarks of bulk throughput.
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import heapq

@@ -1,7 +1,5 @@
 """A network of twistd peers on this machine, a raw protocol client, and a proxy that injects link faults."""
 
-from __future__ import annotations
-
 import contextlib
 import secrets
 import signal

@@ -4,8 +4,6 @@ A fork runs the same program as a new interpreter would, with the same arguments
 files. Tests of start-up itself have the mark `real_start`, and get a new interpreter for each peer.
 """
 
-from __future__ import annotations
-
 import array
 import atexit
 import ctypes

@@ -1,7 +1,5 @@
 """Runs a temporary PostgreSQL server on a Unix socket."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import shutil

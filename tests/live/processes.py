@@ -1,7 +1,5 @@
 """Runs peers as twistd processes, and observes their events and output."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -11,8 +11,6 @@ On its first run it waits for SIGUSR2 before it starts. After SIGUSR1 it complet
 "ended N", and sends no more. Ctrl-C stops the peer.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

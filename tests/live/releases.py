@@ -1,7 +1,5 @@
 """Selects the pinned releases against which a live test runs in every CI run."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

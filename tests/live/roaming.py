@@ -1,7 +1,5 @@
 """A relay, a home machine and a laptop, set up from the guide to tunnels, and the events of their network."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import signal

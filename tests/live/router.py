@@ -6,8 +6,6 @@ For each line on standard input, it announces a restart to the private network. 
 the port above the client's own.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 import subprocess

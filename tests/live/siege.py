@@ -1,7 +1,5 @@
 """Runs attacks on one peer of a busy network, and measures their cost to both sides."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

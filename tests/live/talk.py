@@ -1,7 +1,5 @@
 """Publishes numbered lines continuously while a network undergoes faults, and checks their delivery."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import time

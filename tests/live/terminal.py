@@ -1,7 +1,5 @@
 """A pseudo-terminal with an emulated screen, for tests of the console."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select

@@ -1,7 +1,5 @@
 """Runs several peers of one network inside the test process."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

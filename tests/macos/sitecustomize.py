@@ -5,8 +5,6 @@ on top of their Linux counterparts. This runs the package's macOS code paths, bu
 names stay case-sensitive.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import errno

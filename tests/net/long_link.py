@@ -1,7 +1,5 @@
 """The tests of `test_link.py` that take too long for the unit suite."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 from twisted.trial.unittest import SynchronousTestCase

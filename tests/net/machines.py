@@ -1,7 +1,5 @@
 """Nodes on in-memory machines that have addresses, share LANs and can move between them."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from twisted.internet.address import IPv4Address

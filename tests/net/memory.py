@@ -1,7 +1,5 @@
 """Runs `PeerService`s on an in-memory reactor, with TCP without sockets and a clock that the test advances."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

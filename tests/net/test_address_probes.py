@@ -1,7 +1,5 @@
 """Tests the lookups of this machine's addresses, with a fake routing table in place of sockets."""
 
-from __future__ import annotations
-
 import errno
 import socket
 from contextlib import nullcontext

@@ -1,7 +1,5 @@
 """Tests that a peer's timers are immune to wall clock steps."""
 
-from __future__ import annotations
-
 import queue
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Tests that connections closed at any stage are freed by reference counting alone, without the garbage collector."""
 
-from __future__ import annotations
-
 import gc
 import weakref
 from collections.abc import Callable

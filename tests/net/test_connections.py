@@ -1,7 +1,5 @@
 """Tests for a peer's connections, without sockets."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

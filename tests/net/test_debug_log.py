@@ -1,7 +1,5 @@
 """Tests for the debug lines about connections, and for the log level."""
 
-from __future__ import annotations
-
 import logging
 from typing import Any
 

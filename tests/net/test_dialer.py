@@ -1,7 +1,5 @@
 """Tests for dialling addresses and host names, and for dialling from a shared port, without sockets."""
 
-from __future__ import annotations
-
 import errno
 import socket
 from typing import Any

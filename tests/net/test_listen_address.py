@@ -1,7 +1,5 @@
 """Tests for a peer's listening port: its address families, and the workarounds for each platform."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

@@ -1,7 +1,5 @@
 """Tests for listing this machine's IPv4 addresses, and for tracking them as a laptop moves between networks."""
 
-from __future__ import annotations
-
 import socket
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests for piece links, with a downloader and an uploader connected in memory."""
 
-from __future__ import annotations
-
 import json
 import os
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests for outbound connections through an HTTP or SOCKS5 proxy."""
 
-from __future__ import annotations
-
 import os
 import socket
 from typing import Any

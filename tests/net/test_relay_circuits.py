@@ -1,7 +1,5 @@
 """Tests for relay circuits, and for the tunnelled link between the two relayed peers."""
 
-from __future__ import annotations
-
 import socket
 import struct
 import sys

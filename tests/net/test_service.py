@@ -1,7 +1,5 @@
 """Tests for starting, using and stopping a `PeerService`, without sockets."""
 
-from __future__ import annotations
-
 import errno
 import random
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """Port mapping with UPnP, against a gateway in memory. `live_home_server.py` uses the real library and MiniUPnPd."""
 
-from __future__ import annotations
-
 import io
 import json
 import sys

@@ -1,7 +1,5 @@
 """The tests of `test_bootstrap.py` that take too long for the unit suite."""
 
-from __future__ import annotations
-
 from tests.nodes.test_bootstrap import SearchCase
 from tests.test_testing import received_by
 from twisted_p2p.nodes.joining.bootstrap import DISCOVERY_INTERVAL, GRACE_PERIOD

@@ -1,7 +1,5 @@
 """Tests whole nodes on lines that fade or have a long round trip, and the profile for metered lines."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

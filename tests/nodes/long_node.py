@@ -1,7 +1,5 @@
 """The tests of `test_node.py` that take too long for the unit suite."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 from twisted.internet.defer import Deferred

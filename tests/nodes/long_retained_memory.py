@@ -1,7 +1,5 @@
 """The tests of `test_retained_memory.py` that take too long for the unit suite."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import msgspec

@@ -1,7 +1,5 @@
 """Tests for finding the first peers: discovery, creating a network, seed addresses and pending joins."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred, succeed

@@ -1,7 +1,5 @@
 """A program that takes messages, and is not told of gaps, gets a warning in its log."""
 
-from __future__ import annotations
-
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 

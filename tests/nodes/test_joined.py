@@ -1,7 +1,5 @@
 """Tests for what holds at the moment when a join completes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase

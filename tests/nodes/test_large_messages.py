@@ -1,7 +1,5 @@
 """Nodes whose `message_max` is raised or lowered."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import attrs

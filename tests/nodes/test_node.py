@@ -1,7 +1,5 @@
 """Tests for the lifecycle, broadcasts and callbacks of `Node`."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests for `peers`, `id` and the `repr` of a peer."""
 
-from __future__ import annotations
-
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 

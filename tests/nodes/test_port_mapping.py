@@ -1,7 +1,5 @@
 """A node keeps its port mapped, reports the result, and puts it into invitations."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import succeed
 from twisted.internet.error import CannotListenError
 from twisted.internet.testing import EventLoggingObserver

@@ -1,7 +1,5 @@
 """Tests for peers that start from one configuration: seed ranges, slow peers, and what a new peer receives."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

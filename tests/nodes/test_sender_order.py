@@ -1,7 +1,5 @@
 """Callbacks, log readers, events and archive readers see a sender's streams in order, or see that a message is late."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.nodes.archive.stage import ArchiveCase

@@ -1,7 +1,5 @@
 """The lines of an embedded peer at the level INFO. `tests/live/api/live_status_log.py` checks which peers log them."""
 
-from __future__ import annotations
-
 import logging
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """The timeouts and address lists that `Node` accepts like `Network`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase

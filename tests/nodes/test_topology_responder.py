@@ -1,7 +1,5 @@
 """Tests for the `p2p-map` request, by which peers report their links."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase

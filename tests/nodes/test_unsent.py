@@ -1,7 +1,5 @@
 """A program can tell which of its messages have left the machine: `Node.unsent`, and receipts for old messages."""
 
-from __future__ import annotations
-
 from unittest.mock import patch
 
 import attrs

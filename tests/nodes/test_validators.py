@@ -1,7 +1,5 @@
 """Tests for `Node.validate`, `Node.ban` and `Node.sign`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import succeed

@@ -1,7 +1,5 @@
 """Tests for several Deferreds that wait for the same event."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.trial.unittest import SynchronousTestCase
 

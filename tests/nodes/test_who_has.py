@@ -1,7 +1,5 @@
 """Tests for delivery receipts: `Node.who_has`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import CancelledError

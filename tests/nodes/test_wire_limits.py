@@ -1,7 +1,5 @@
 """Values at the limits of the wire format, and the guard that withholds a frame beyond them."""
 
-from __future__ import annotations
-
 import os
 import sys
 from math import inf

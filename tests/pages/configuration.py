@@ -1,7 +1,5 @@
 """Generates the settings reference from the sections, fields and docstrings of `core/config.py`."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import math

@@ -1,7 +1,5 @@
 """Generates the routes and schemas of the HTTP reference from the OpenAPI description."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections import Counter

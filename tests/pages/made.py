@@ -1,7 +1,5 @@
 """Lists the generated pages with their generators, and finds the pages that need wrapping."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Formats the Markdown elements that several generated pages use."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 

@@ -1,7 +1,5 @@
 """Wraps Markdown prose, so that pages are easy to read and to diff."""
 
-from __future__ import annotations
-
 import re
 import textwrap
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Nodes in the test's own reactor, connected by TCP and TLS."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import Any

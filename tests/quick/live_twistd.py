@@ -1,7 +1,5 @@
 """The README's two `twistd` commands, on free ports and in a network of their own."""
 
-from __future__ import annotations
-
 import secrets
 from pathlib import Path
 

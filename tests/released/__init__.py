@@ -1,7 +1,5 @@
 """Snapshots of past releases. Each folder is one release, written by `python -m tests.released.pin COMMIT`."""
 
-from __future__ import annotations
-
 import io
 import re
 import tarfile

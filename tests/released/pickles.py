@@ -1,7 +1,5 @@
 """A sample of each public class that can be pickled. As a script, it prints the pickles of the release on the path."""
 
-from __future__ import annotations
-
 import pickle
 import sys
 from typing import Any

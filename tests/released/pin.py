@@ -7,8 +7,6 @@ was killed while running, and the database of an archive. By default, the folder
 Its API surface and its pickles replace those of the previous release.
 """
 
-from __future__ import annotations
-
 import argparse
 import configparser
 import contextlib

@@ -5,8 +5,6 @@
 The live tests of the examples run in a copy of the checkout, in which the release's examples replace today's.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil

@@ -4,8 +4,6 @@ When it is run as a script with a release on the path, it prints the surface of 
 needs the dev extra.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dis
 import enum

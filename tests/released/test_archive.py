@@ -1,7 +1,5 @@
 """The current archive continues with the database that a killed archive of a release left behind."""
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Today's history reader, backfill and repair against the page server and database of the newest release."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import execute

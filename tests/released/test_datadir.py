@@ -1,7 +1,5 @@
 """The current code resumes from the data directory that a killed peer of a release left behind."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import shutil

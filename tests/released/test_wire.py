@@ -1,7 +1,5 @@
 """The current wire format is compatible with that of every release."""
 
-from __future__ import annotations
-
 import json
 
 from hypothesis import example, given

@@ -1,7 +1,5 @@
 """The tests of `test_config_file.py` that take too long for the unit suite."""
 
-from __future__ import annotations
-
 import attrs
 
 from tests.run.test_config_file import ConfigFileCase

@@ -1,7 +1,5 @@
 """The tests of `test_events_resume.py` that take too long for the unit suite."""
 
-from __future__ import annotations
-
 from tests.run.test_events_resume import FileCase
 from twisted_p2p.run.events_resume import BLOCK_SIZE, LINE_MAX
 

@@ -1,7 +1,5 @@
 """The tests of `test_redaction.py` that take too long for the unit suite."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import os

@@ -1,7 +1,5 @@
 """Tests for the options and warnings of `p2p archive`."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`p2p run` and the variable P2P_DATA_DIR."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import os

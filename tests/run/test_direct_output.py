@@ -1,7 +1,5 @@
 """The console and the events file report a direct message as written only when it is."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`p2p run` keeps the key with which it uses a single-use invitation."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import os

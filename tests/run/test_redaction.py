@@ -1,7 +1,5 @@
 """Errors do not show invitations or passwords from the command line."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import os

@@ -1,7 +1,5 @@
 """Runs every unit test with seeded randomness, and adds the seed to trial's failure reports."""
 
-from __future__ import annotations
-
 import gc
 import sys
 from typing import Any

@@ -1,7 +1,5 @@
 """Sample unit tests that live_seeding.py runs under each test runner. Runners do not collect this module themselves."""
 
-from __future__ import annotations
-
 import os
 import random
 

@@ -1,7 +1,5 @@
 """The seed of a test run, the hash seed derived from it, and the command that repeats both."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import sys

@@ -1,7 +1,5 @@
 """Temporarily replaces the process's sources of randomness with seeded generators."""
 
-from __future__ import annotations
-
 import os
 import random
 import sys

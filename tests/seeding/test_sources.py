@@ -1,7 +1,5 @@
 """`seeded` makes every source of randomness repeatable, and leaves no trace."""
 
-from __future__ import annotations
-
 import os
 import random
 import secrets

@@ -1,7 +1,5 @@
 """The product and the unit tests use no source of randomness that `seeded` cannot replace."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -4,8 +4,6 @@
 schedule, for comparison.
 """
 
-from __future__ import annotations
-
 import heapq
 import random
 from collections import Counter

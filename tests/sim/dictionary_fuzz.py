@@ -11,8 +11,6 @@ A quarter of the seeds have a second plan, in which a feed of writes keeps the l
 must follow it, and `when_complete` must succeed for a new dictionary beside a peer that keeps crashing.
 """
 
-from __future__ import annotations
-
 import gc
 import logging
 import random

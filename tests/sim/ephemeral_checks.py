@@ -1,7 +1,5 @@
 """Checks what an ephemeral group guarantees beyond the delivery contract. Each check returns its violations."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Checks the width of a gap beside full logs. `twisted_p2p.sim.feeds` has the check that peers become live."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -14,8 +14,6 @@ reject messages of a sender, and peers of the last two minor versions. Those pee
     cost        Few copies are fetched. Once all peers are live, there are few requests and buffered bundles.
 """
 
-from __future__ import annotations
-
 import gc
 import random
 import sys

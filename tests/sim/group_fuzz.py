@@ -34,8 +34,6 @@ each protection in turn, and shows that the secrecy check then fails.
 Standard output depends only on the arguments. The fixed scenarios are in `long_groups.py`.
 """
 
-from __future__ import annotations
-
 import gc
 import random
 import sys

@@ -4,8 +4,6 @@ The hub and a sender of 20 messages come first, and 14 peers follow without hist
 once through the youngest of those. The elders are the three oldest members.
 """
 
-from __future__ import annotations
-
 import argparse
 from statistics import median
 from typing import Any

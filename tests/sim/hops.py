@@ -1,7 +1,5 @@
 """Counts the hops, delays and duplicates of broadcasts in the simulator."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

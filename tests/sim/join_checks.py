@@ -3,8 +3,6 @@
 Each case that a check accepts quotes the sentence that tells the user, with its page. A case without one is a fault.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from math import inf
 from typing import Any

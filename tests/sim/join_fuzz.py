@@ -21,8 +21,6 @@ A quarter of the seeds have a second plan, in which a feed from the first host k
 requests history that has partly expired, and each host must follow the feed before it stops.
 """
 
-from __future__ import annotations
-
 import random
 import sys
 from collections import Counter

@@ -5,8 +5,6 @@ narrowly as it can, because any change of timing moves that cause to other seeds
 that documented use and one or two everyday events can cause.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 

@@ -9,8 +9,6 @@ leave, they must stop within nine seconds, unless no peer gives up its wait: the
 neighbour crashes only before the broadcasts, because it could otherwise take the only copy with it.
 """
 
-from __future__ import annotations
-
 import gc
 import random
 import sys

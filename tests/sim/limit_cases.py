@@ -1,7 +1,5 @@
 """The features that `limit_fuzz` uses through the public API, each with values at its documented limits."""
 
-from __future__ import annotations
-
 import random
 import sys
 from collections.abc import Callable, Sequence

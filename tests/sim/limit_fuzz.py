@@ -6,8 +6,6 @@ NAT, cut off from each other, or beside a released core. The feature must work, 
 withhold or reject a frame, or ban another peer. `tests/sim/long_limits.py` plays each feature once.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import sys

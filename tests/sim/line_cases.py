@@ -1,7 +1,5 @@
 """Scenarios for broadcast on slow lines. Each takes a seed, and returns its `Cost`."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from statistics import mean

@@ -3,8 +3,6 @@
 The times are virtual seconds for each seed. The mean copies per delivery follow in brackets.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import sys

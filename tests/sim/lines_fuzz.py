@@ -9,8 +9,6 @@ The phases with validators and member lists are left out. Older peers take part 
 sets the initial number of peers (default: 8).
 """
 
-from __future__ import annotations
-
 import gc
 import random
 import sys

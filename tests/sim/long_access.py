@@ -1,7 +1,5 @@
 """A long simulation of a key rotation."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.scale import sized

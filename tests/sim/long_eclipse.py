@@ -1,7 +1,5 @@
 """Tests for Sybil and eclipse attacks from a few address ranges, stale directories and wrong clocks."""
 
-from __future__ import annotations
-
 from functools import cache
 from unittest import mock
 

@@ -1,7 +1,5 @@
 """Plays many random histories of a shared folder."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from twisted.trial.unittest import SynchronousTestCase

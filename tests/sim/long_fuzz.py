@@ -1,7 +1,5 @@
 """Longer runs of the fuzzer: a sample of plans, each fault, and the shrinking of a failing plan."""
 
-from __future__ import annotations
-
 import attrs
 import pytest
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """Scenarios for groups and their trunks, and a sample of the group fuzzer's plans."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Tests that honest peers deliver each other's messages once, in order and without gaps, despite hostile members."""
 
-from __future__ import annotations
-
 from functools import cache
 
 import attrs

@@ -1,7 +1,5 @@
 """Neighbours accept what a peer sends with values at the documented limits. See `limit_fuzz`."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests import withheld

@@ -1,7 +1,5 @@
 """The simulator closes a link for the same long lines as a socket, and the longest HELLO is not one of them."""
 
-from __future__ import annotations
-
 import msgspec
 from twisted.trial.unittest import SynchronousTestCase
 

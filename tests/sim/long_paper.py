@@ -1,7 +1,5 @@
 """Runs the experiments of the papers on small networks."""
 
-from __future__ import annotations
-
 import json
 import random
 from functools import cache

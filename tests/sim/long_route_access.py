@@ -1,7 +1,5 @@
 """Tests each access rule of a server against each route by which a client can reach it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from ipaddress import ip_network

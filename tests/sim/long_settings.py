@@ -1,7 +1,5 @@
 """No single setting, at either extreme, crashes a peer, loses a message silently or causes a ban."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

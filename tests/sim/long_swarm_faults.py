@@ -1,7 +1,5 @@
 """Fetches on simulated lines whose publisher stops, is throttled, or is the only path between the receivers."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Files and folders on simulated lines. `tests.sim.swarm_fuzz` runs more plans, and `tests.sim.swarms` more cases."""
 
-from __future__ import annotations
-
 import attrs
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """Web workers that share one configuration, through simultaneous starts, a partition and hours of recycling."""
 
-from __future__ import annotations
-
 from tests.nodes.test_seed_search import WorkersCase
 from tests.test_testing import received_by
 

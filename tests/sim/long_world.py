@@ -1,7 +1,5 @@
 """Long tests of the simulator: independence from the hash seed, and narrow links."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A world in which some peers cannot dial each other, and the invariant that they can still ask each other."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -4,8 +4,6 @@ The files are real, and disk access takes no virtual time. A piece link writes t
 buffers of Twisted and the kernel. Its reader receives whole TLS records.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Callable
 from pathlib import Path

@@ -5,8 +5,6 @@ log has must have reached its recipient's consumer, in order and without an unma
 receipt must then be `has`, or `lost` for a value that the validators reject, and no post may count as open.
 """
 
-from __future__ import annotations
-
 import logging
 import random
 import sys

@@ -10,8 +10,6 @@ In every other ten plans, most replies are streamed, except under overload.
 The command exits with 1 if a plan violates the contract. Standard output depends only on the arguments.
 """
 
-from __future__ import annotations
-
 import gc
 import random
 import sys

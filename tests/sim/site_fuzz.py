@@ -16,8 +16,6 @@ seeds for each row. No peer may dial a process without a port.
 With `--release 1.11.1`, all processes run that release, and many seeds fail.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import sys

@@ -4,8 +4,6 @@ Only the blocking `Network`, the event loop and the sockets are replaced. The ad
 with the simulation, so a run is deterministic.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import enum

@@ -1,7 +1,5 @@
 """Cases of file distribution on limited lines, for the simulator and for the benchmark with real processes."""
 
-from __future__ import annotations
-
 import os
 import random
 from collections.abc import Iterable, Mapping

@@ -20,8 +20,6 @@ The checks are:
 - Exceptions: No failure is logged.
 """
 
-from __future__ import annotations
-
 import gc
 import random
 import sys

@@ -3,8 +3,6 @@
 The figures are virtual seconds until the receivers have everything, for each seed, unless the rule saves traffic.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 from math import inf

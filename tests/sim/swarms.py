@@ -4,8 +4,6 @@ Times are virtual seconds. `copies` is what the publisher has uploaded, and `sur
 downloaded beyond one copy each. Both count all traffic, without packet headers.
 """
 
-from __future__ import annotations
-
 import argparse
 import statistics
 import sys

@@ -1,7 +1,5 @@
 """Tests for access control in a network: key rotation and deny lists."""
 
-from __future__ import annotations
-
 from ipaddress import ip_network
 
 from twisted.trial.unittest import SynchronousTestCase

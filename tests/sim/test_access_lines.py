@@ -1,7 +1,5 @@
 """The simulated line that a host's connections share."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 from twisted.trial.unittest import SynchronousTestCase

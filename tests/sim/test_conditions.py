@@ -1,7 +1,5 @@
 """The verdicts and the draws of `tests.sim.conditions`, with scripted times."""
 
-from __future__ import annotations
-
 import random
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """Situations in which the fuzzer must report no violation, because the contract or the plan allows what happens."""
 
-from __future__ import annotations
-
 import random
 from unittest.mock import patch
 

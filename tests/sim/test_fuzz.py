@@ -1,7 +1,5 @@
 """Tests for the fuzzer: a sample of plans, and the handling of a failing plan."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 from functools import cache

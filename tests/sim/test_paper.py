@@ -1,7 +1,5 @@
 """Tests for the experiments of the papers, and for the detection of results that miss their targets."""
 
-from __future__ import annotations
-
 from importlib.util import find_spec
 from pathlib import Path
 from unittest import mock, skipUnless

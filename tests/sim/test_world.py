@@ -1,7 +1,5 @@
 """Tests for the simulated network: its TCP model, virtual time and determinism."""
 
-from __future__ import annotations
-
 from hashlib import sha256
 from types import SimpleNamespace
 

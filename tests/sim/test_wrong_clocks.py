@@ -1,7 +1,5 @@
 """Tests for a peer that restarts while the wall clock of another peer is far ahead."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.sim.invariants import settles

@@ -6,8 +6,6 @@ idle and busy programs, and a return to the same or another network. The connect
 within 30 s of the return, and be reset after a kill.
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 import random

@@ -1,7 +1,5 @@
 """Two open networks of one name, whose members move between a few shared addresses, as on a developer's machine."""
 
-from __future__ import annotations
-
 import random
 
 import attrs

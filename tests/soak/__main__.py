@@ -1,7 +1,5 @@
 """python -m tests.soak: run the soak test in namespaces of its own, print the verdict, and clean up."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The program of one peer in the soak test. It uses only the public API, and records each operation in its history."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import itertools

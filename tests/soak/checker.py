@@ -24,8 +24,6 @@ requirements are:
 - Processes: No peer exits by itself or logs a traceback. No call exceeds its timeout by more than `--grace` seconds.
 """
 
-from __future__ import annotations
-
 import bisect
 import json
 import math

@@ -1,7 +1,5 @@
 """The hosts of the soak test: their networks, their disks and their peer processes."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """A host's disk: an ext4 file system on a loop device, which can fill up and lose power."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

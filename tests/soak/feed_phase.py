@@ -4,8 +4,6 @@ It has four peers of its own, on lines with a delay, because a full log must dro
 module is also their program.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import signal

@@ -1,7 +1,5 @@
 """Histories, and the other files through which the processes of a soak test communicate."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Injects faults into the cluster, and heals them. "Nemesis" is Jepsen's term for this part of a test."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

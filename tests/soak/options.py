@@ -1,7 +1,5 @@
 """The plan of a soak test: the roles of its hosts, the faults that may overlap, and the command line."""
 
-from __future__ import annotations
-
 import argparse
 import random
 import string

@@ -1,7 +1,5 @@
 """Waits until a network works again after its faults have been healed, and measures how long that takes."""
 
-from __future__ import annotations
-
 import itertools
 import time
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Conducts one run. `python -m tests.soak` starts this module as the first process of new namespaces."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

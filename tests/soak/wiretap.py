@@ -1,7 +1,5 @@
 """Searches what arrives on an outsider's connections, after decryption, for values of the private group."""
 
-from __future__ import annotations
-
 from tests.soak.history import History
 from tests.soak.options import SECRET
 from twisted_p2p.net.link import LinkProtocol

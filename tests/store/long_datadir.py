@@ -1,7 +1,5 @@
 """The tests of `test_datadir.py` that take too long for the unit suite."""
 
-from __future__ import annotations
-
 import os
 
 from tests.forked import in_child

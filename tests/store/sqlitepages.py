@@ -1,7 +1,5 @@
 """Reads pages of a SQLite file, for tests that damage one."""
 
-from __future__ import annotations
-
 
 def live_cells(page: bytes) -> bytes:
     """Return a b-tree page with its unused space zeroed.

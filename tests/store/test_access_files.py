@@ -1,7 +1,5 @@
 """Tests for the access control files: accepted formats, and the errors for invalid files."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

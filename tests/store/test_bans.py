@@ -1,7 +1,5 @@
 """Tests for the ban list, and for the command that shows and edits it."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import os

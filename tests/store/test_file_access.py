@@ -1,7 +1,5 @@
 """Tests for the owner, group, mode and ACL of fetched files."""
 
-from __future__ import annotations
-
 import os
 import struct
 import sys

@@ -1,7 +1,5 @@
 """Tests for the registry of the peers on this machine."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests for resumable downloads into `.part` files."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -1,7 +1,5 @@
 """Tests for sanitising file names received from other peers."""
 
-from __future__ import annotations
-
 import os
 
 from hypothesis import example, given

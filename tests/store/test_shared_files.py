@@ -1,7 +1,5 @@
 """Tests for shared files on disk and in memory."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests for persisting shared files across restarts."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests that reading a user's file keeps the locks that the process has on it."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sqlite3

@@ -1,7 +1,5 @@
 """Functions that both halves of `system` provide, on the system that runs the tests."""
 
-from __future__ import annotations
-
 import errno
 import os
 import signal

@@ -1,7 +1,5 @@
 """Parsing the routing and ARP tables."""
 
-from __future__ import annotations
-
 import socket
 import sys
 

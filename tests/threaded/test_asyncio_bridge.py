@@ -1,7 +1,5 @@
 """Tests for awaiting calls that run in other threads."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Coroutine

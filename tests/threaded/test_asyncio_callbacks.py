@@ -1,7 +1,5 @@
 """Tests for running callbacks in asyncio loops, for events from other threads."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import threading

@@ -1,7 +1,5 @@
 """A direct message is confirmed when its handler starts or after a short wait, and is then never dropped."""
 
-from __future__ import annotations
-
 import asyncio
 import queue
 import threading

@@ -1,7 +1,5 @@
 """Tests for blocking waits that signal handlers can interrupt."""
 
-from __future__ import annotations
-
 import concurrent.futures
 import queue
 import signal

@@ -1,7 +1,5 @@
 """Tests for what `LoopCaller` still has to run or wait for when nothing else is queued."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Tests for the threads that run the callbacks of the blocking API."""
 
-from __future__ import annotations
-
 import queue
 import threading
 import time

@@ -1,7 +1,5 @@
 """The tests of `test_dictionary_routes.py` that take too long for the unit suite."""
 
-from __future__ import annotations
-
 from tests.web.test_dictionary_routes import DictionaryRouteCase
 from twisted_p2p.nodes.dictionary.registry import BLANK_MAX
 

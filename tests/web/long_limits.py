@@ -1,7 +1,5 @@
 """The tests of `test_limits.py` that take too long for the unit suite."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.web.client import HttpTestConnection, connect

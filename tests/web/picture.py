@@ -6,8 +6,6 @@
 Each takes under a minute. Check the result, because the labels of simultaneous senders may overlap.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import subprocess

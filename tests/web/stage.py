@@ -4,8 +4,6 @@ python -m tests.web.stage --peers 50
 python -m tests.web.stage --crowd 1000
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import random

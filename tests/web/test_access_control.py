@@ -1,7 +1,5 @@
 """Tests for access control on the web port."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """A direct message is confirmed only once every reader that wants it has it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred, succeed

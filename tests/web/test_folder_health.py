@@ -1,7 +1,5 @@
 """Tests for the results of `p2p doctor` and `p2p status` about folders."""
 
-from __future__ import annotations
-
 import shutil
 
 from tests.nodes.folders.test_sharing import FolderCase

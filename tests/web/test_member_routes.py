@@ -1,7 +1,5 @@
 """The member list in the HTTP API: its routes, the status, the warnings, the doctor's checks and the metrics."""
 
-from __future__ import annotations
-
 from typing import Any
 from urllib.parse import quote
 

@@ -1,7 +1,5 @@
 """Tests for the web page's files and for the API routes that it uses."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

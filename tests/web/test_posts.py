@@ -1,7 +1,5 @@
 """Posts in the HTTP API: `"store": true`, its recipients and receipts, the event stream and the status."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

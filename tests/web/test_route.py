@@ -1,7 +1,5 @@
 """The HTTP API rejects input that it would ignore or misread."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.web.test_routing_table import ApiCase

@@ -1,7 +1,5 @@
 """Tests for `POST /api/questions` with `any`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred

@@ -1,7 +1,5 @@
 """Tests for selecting the current announcement of a file name."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.nodes.codec.messages import Message

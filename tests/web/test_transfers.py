@@ -1,7 +1,5 @@
 """Tests for `GET /api/transfers`."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from types import SimpleNamespace

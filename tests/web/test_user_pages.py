@@ -1,7 +1,5 @@
 """Tests for serving the user's own pages."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from urllib.parse import unquote_to_bytes

@@ -3,8 +3,6 @@
 `python -m tests.wine ARGUMENT...` passes other arguments to trial, such as tests.store.test_partial_downloads.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """argparse types and actions for the arguments of `p2p`."""
 
-from __future__ import annotations
-
 import argparse
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Separates the options of a subcommand from its arguments, and suggests corrections that keep every option."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

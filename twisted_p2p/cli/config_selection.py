@@ -1,7 +1,5 @@
 """Implements `--config` for the control commands: selects the peer that a configuration file starts."""
 
-from __future__ import annotations
-
 import os
 from argparse import Namespace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What each command module uses to declare its subcommands and their arguments."""
 
-from __future__ import annotations
-
 from argparse import SUPPRESS, Action, ArgumentParser, Namespace
 from collections.abc import Callable
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """The shared dictionary subcommands: `p2p get`, `set`, `unset`, `watch` and `forget`."""
 
-from __future__ import annotations
-
 import json
 from argparse import Namespace
 from typing import Any, NoReturn

@@ -1,7 +1,5 @@
 """Implements `p2p group`, and `--group` for the other subcommands."""
 
-from __future__ import annotations
-
 import contextlib
 from argparse import Namespace
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """`p2p id`: prints the id of a running or stopped peer, and can create one before the first start."""
 
-from __future__ import annotations
-
 from argparse import Namespace
 
 from twisted_p2p.cli.client import ControlClient, RequestRejected

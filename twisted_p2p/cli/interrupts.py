@@ -7,8 +7,6 @@ The `p2p` command detects that with `sys.unraisablehook`, and raises the excepti
 call. The library leaves that process-wide hook to the application.
 """
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 Used by `p2p bans --data-dir DIR` and by `python -m twisted_p2p.cli.offline_bans DIR`.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 import time

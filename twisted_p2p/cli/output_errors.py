@@ -1,7 +1,5 @@
 """Writes to standard streams and handles closed descriptors, full disks and broken pipes."""
 
-from __future__ import annotations
-
 import io
 import os
 import select

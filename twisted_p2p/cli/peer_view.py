@@ -3,8 +3,6 @@
 Only Linux shows the mounts of another process. Where they are unknown, every path is accepted.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sys

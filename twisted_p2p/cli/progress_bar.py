@@ -1,7 +1,5 @@
 """A progress bar for terminals."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import time

@@ -1,7 +1,5 @@
 """The queue of the Socket.IO events that wait for a server."""
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 

@@ -8,8 +8,6 @@ A message is removed from the file before any reader can get it, so no task runs
 could lose that removal in a power failure. Its key therefore depends on the machine's boot.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hmac
 import os

@@ -1,7 +1,5 @@
 """Interprets channels_redis's option `hosts`, so that sites on different local Redis databases stay apart."""
 
-from __future__ import annotations
-
 import posixpath
 from collections.abc import Mapping
 from typing import Any

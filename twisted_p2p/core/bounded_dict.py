@@ -1,7 +1,5 @@
 """Insertion into a size-limited dict, which uses the dict's insertion order to evict its oldest entry."""
 
-from __future__ import annotations
-
 
 def put_bounded[K, V](entries: dict[K, V], key: K, value: V, limit: int, *, refresh: bool = True) -> tuple[K, V] | None:
     """Store an entry. If there are then more than `limit`, evict the oldest and return its key and value.

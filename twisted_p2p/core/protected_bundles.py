@@ -1,7 +1,5 @@
 """Describes which of a peer's own bundles its log must keep. `broadcast.backlog` maintains it, and the logs obey it."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Mapping
 

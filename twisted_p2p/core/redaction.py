@@ -1,7 +1,5 @@
 """Removes invitations and keys from user input before an error message quotes it."""
 
-from __future__ import annotations
-
 import re
 
 INVITATION_PREFIX = re.compile(r"p2p:(?![0-9]{1,5}(?![0-9a-z]))")

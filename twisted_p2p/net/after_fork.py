@@ -1,7 +1,5 @@
 """Runs clean-up hooks in forked child processes, which inherit sockets and files that they must not use."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import weakref

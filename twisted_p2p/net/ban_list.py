@@ -1,7 +1,5 @@
 """Tracks the bans that the core issues, and persists them in the data directory."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 import attrs

@@ -1,7 +1,5 @@
 """Gives the application a view of the network's members and their addresses."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TypedDict
 

@@ -1,7 +1,5 @@
 """Looks up whether a peer's own address is public, and whether another user listens at the default address."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from collections.abc import Callable

@@ -8,8 +8,6 @@ peer, and get no reply that reveals one. docs/internals/protocol/core.md specifi
 Discovery runs on every IPv4 interface that is up, and checks for changes every 5 seconds.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import hmac

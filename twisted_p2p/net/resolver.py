@@ -1,7 +1,5 @@
 """Resolves host names in dedicated daemon threads, because `getaddrinfo` cannot be interrupted."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections import deque

@@ -1,7 +1,5 @@
 """Commits broadcasts together with their position in the spool, and replays the spool at a start."""
 
-from __future__ import annotations
-
 from twisted_p2p.core.actions import Action, Actions
 from twisted_p2p.core.peer import PeerCore
 lazy from twisted_p2p.store.log.spool import Spool

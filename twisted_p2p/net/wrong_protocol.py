@@ -1,7 +1,5 @@
 """Detects clients of other protocols by their first bytes, and logs them with a rate limit."""
 
-from __future__ import annotations
-
 import re
 
 from twisted_p2p.net.logs.log_limits import BoundedLog

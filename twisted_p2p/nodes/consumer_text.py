@@ -1,7 +1,5 @@
 """Describes a consumer in one line, for `p2p status`, `p2p doctor` and the warnings."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

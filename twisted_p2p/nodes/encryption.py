@@ -4,8 +4,6 @@ Applications store the result, so the format is fixed: see "Encrypted applicatio
 docs/internals/protocol/core.md.
 """
 
-from __future__ import annotations
-
 import hmac
 
 from nacl.exceptions import CryptoError

@@ -1,7 +1,5 @@
 """Tracks whether code runs on behalf of an `on_direct` handler that has not returned yet."""
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The view of a `Node` for the features that the node itself creates: dictionaries and the history reader."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 

@@ -1,7 +1,5 @@
 """Looks up the installed version of this package."""
 
-from __future__ import annotations
-
 import importlib.metadata
 
 

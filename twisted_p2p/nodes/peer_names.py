@@ -1,7 +1,5 @@
 """Resolves a nickname, an id prefix or an address to a peer id."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from difflib import get_close_matches
 from typing import Any

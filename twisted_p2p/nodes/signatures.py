@@ -1,7 +1,5 @@
 """Signs and verifies application data with peer identities."""
 
-from __future__ import annotations
-
 import re
 from typing import TypeGuard
 

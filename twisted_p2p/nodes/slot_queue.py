@@ -1,7 +1,5 @@
 """The queue in which requests wait for a slot of a handler or of an HTTP worker."""
 
-from __future__ import annotations
-
 from bisect import insort
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Implements `type=` for `on_message` and `validate`, by wrapping the application's function."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

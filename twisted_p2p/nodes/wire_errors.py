@@ -4,8 +4,6 @@ An ANSWER frame has no error code, so peers recognise some conditions by the exa
 bytes can never change. Our code and our users see the clearer texts that are defined here instead.
 """
 
-from __future__ import annotations
-
 from twisted_p2p.core.direct.request_server import BUSY
 from twisted_p2p.errors import AskError
 

@@ -1,7 +1,5 @@
 """Implements `when_written`: waits until this peer's broadcasts have been passed to the operating system."""
 
-from __future__ import annotations
-
 import contextlib
 from collections import deque
 

@@ -1,7 +1,5 @@
 """Loads and runs the function that `--app` names."""
 
-from __future__ import annotations
-
 import atexit
 import difflib
 import gc

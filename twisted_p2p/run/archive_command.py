@@ -1,7 +1,5 @@
 """Implements `p2p archive`: a peer that stores every message in a database."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

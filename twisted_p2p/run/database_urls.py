@@ -1,7 +1,5 @@
 """Recognises database connection strings on the command line, so that usage errors do not echo their passwords."""
 
-from __future__ import annotations
-
 import re
 
 _CONNECTION_STRING = re.compile(r"password\s*=|postgres(ql)?:/", re.IGNORECASE)

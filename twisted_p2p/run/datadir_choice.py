@@ -5,8 +5,6 @@ process is using it. If the two differ and each contains a peer, the start fails
 `--data-dir`.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Creates the followers of a configuration file. They last until the peer stops."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Opens the tunnels and forwarded ports of a configuration file. They last until the peer stops."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from twisted.logger import Logger

@@ -4,8 +4,6 @@ If an fsync of the file fails, the peer logs that, and rewrites the unsynced lin
 they are no longer in memory.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import math

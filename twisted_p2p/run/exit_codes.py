@@ -1,7 +1,5 @@
 """The exit codes of the `p2p` command, and a way to set that of twistd or twist, which have no interface for it."""
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import gc

@@ -4,8 +4,6 @@ twistd instead exits by the signal that stopped it (status 143), which systemd, 
 error.
 """
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable, Sequence

@@ -12,8 +12,6 @@ options of the last start, so that resuming the member does not change its behav
 - Each start prints the stored options. The peer refuses their file if it belongs to another user.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Callable

@@ -4,8 +4,6 @@ Errors quote arguments in many forms: escaped, cut at "=", joined, or as part of
 message. It replaces a message that contains any part of a secret.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 

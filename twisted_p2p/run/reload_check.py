@@ -1,7 +1,5 @@
 """Checks the configuration file at a reload, which applies none of its changes."""
 
-from __future__ import annotations
-
 import os
 
 from twisted_p2p.errors import AccessError

@@ -1,7 +1,5 @@
 """Writes a peer's events to standard output, and continues where the previous run stopped."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from twisted_p2p.nodes.codec.messages import as_repeated

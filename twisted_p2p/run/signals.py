@@ -1,7 +1,5 @@
 """Signal handlers for a running peer."""
 
-from __future__ import annotations
-
 import signal
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Signal handling during start-up. It is installed before the other modules, which take half a second to import."""
 
-from __future__ import annotations
-
 import os
 import signal
 from types import FrameType

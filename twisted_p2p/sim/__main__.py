@@ -15,8 +15,6 @@ The commands exit with 1 if the contract is violated. `fuzz` also exits with 1 i
 occurred, `paper` if a result misses its target, and `eclipse` if an honest peer was isolated.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import importlib

@@ -5,8 +5,6 @@ state: the connections that have data keep the queue full, and get equal shares 
 and the small lines that overtake a long write. Drops and the bytes of acknowledgements are not modelled.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterator
 from functools import partial

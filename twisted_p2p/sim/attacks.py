@@ -5,8 +5,6 @@ during the attack, and each message must reach all of them in order and without 
 measured against a baseline run with the same seed, in which the attackers follow the protocol and broadcast nothing.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """The simulator's clocks: the interface of virtual time, and each peer's monotonic clock, which may drift."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Protocol
 

@@ -1,7 +1,5 @@
 """The state of a simulated TCP connection."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import attrs

@@ -1,7 +1,5 @@
 """Models the unread input of a CPU-bound peer."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Protocol

@@ -5,8 +5,6 @@ joins and another crashes and restarts. Every second, the simulation samples eac
 honest peers are connected without the attacker. At the end it checks their deliveries and directories.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import attrs

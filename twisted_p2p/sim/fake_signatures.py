@@ -1,7 +1,5 @@
 """Fast, insecure signatures for simulated peers."""
 
-from __future__ import annotations
-
 from hashlib import blake2b
 
 import attrs

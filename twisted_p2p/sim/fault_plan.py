@@ -1,7 +1,5 @@
 """Fault plans, and the state of a network that runs one."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The faults that `fuzz` injects, one function each."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from functools import partial

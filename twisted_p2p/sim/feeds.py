@@ -4,8 +4,6 @@ Some faults end when the traffic does, because a full log then stops dropping bu
 its peers before it stops the feed.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Callable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Groups in the simulator. Their links are channels of real trunks, which run over simulated connections."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

@@ -3,8 +3,6 @@
 Each check takes the running peers to check (`members`) and returns a list of violation messages.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from twisted_p2p.sim.core_checks import (

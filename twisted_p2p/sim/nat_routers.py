@@ -1,7 +1,5 @@
 """Simulated NAT routers, which allow outgoing connections and block incoming ones."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Sequence
 

@@ -3,8 +3,6 @@
 Any other scenario can also run with such peers: `python -m twisted_p2p.sim run third-dies --at-home 0.6`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from twisted_p2p.core.actions import Kind

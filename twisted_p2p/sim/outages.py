@@ -1,7 +1,5 @@
 """The ways in which a host is offline. Unlike `World.unplug`, most of them make sockets fail."""
 
-from __future__ import annotations
-
 import enum
 
 from twisted_p2p.core.actions import Dial

@@ -1,7 +1,5 @@
 """Runs a scenario until its network settles, and reports the outcome."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from hashlib import sha256

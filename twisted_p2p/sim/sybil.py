@@ -5,8 +5,6 @@ a neighbour, accepts every neighbour, and advertises the other Sybil peers. It a
 and pretends that its streams and directory are in sync. It forwards no bundles.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from hashlib import blake2b

@@ -1,7 +1,5 @@
 """Validators and bans in simulated networks: helpers for scenarios, and the second phase of a fuzzer's plan."""
 
-from __future__ import annotations
-
 import random
 import sys
 from collections.abc import Sequence

@@ -6,8 +6,6 @@ and is lost if the connection closes. A peer that writes faster than the other e
 A host that has a limited line (`World.shape`) shares it among all its connections.
 """
 
-from __future__ import annotations
-
 import random
 from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Acquires and probes the lock of a data directory. Its imports must be fast, because the `p2p` command uses it."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sys

@@ -6,8 +6,6 @@ were created with.
 If the group cannot be kept, the new group gets no more access than other users.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

@@ -1,7 +1,5 @@
 """Persists the invitation with which a peer joined. It contains the network key and identifies the founder."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from twisted_p2p.core.invitation import FOUNDER_BYTES, Invitation, read_invitation

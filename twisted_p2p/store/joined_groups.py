@@ -1,7 +1,5 @@
 """The file `joined-groups`, which lists the groups that `p2p group join` has joined."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Annotated, Literal

@@ -1,7 +1,5 @@
 """Checks the permissions of files that contain a secret: an identity key or a network key."""
 
-from __future__ import annotations
-
 import os
 import secrets
 import stat

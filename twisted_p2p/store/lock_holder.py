@@ -1,7 +1,5 @@
 """Inspects this process and its parents, so that errors can name what holds a lock or a port."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

@@ -4,8 +4,6 @@ An attacker who guesses any accepted line can join the network. Text that people
 keys is therefore rejected. Errors give the line number, and never the content of the line.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 

@@ -1,7 +1,5 @@
 """The file `network.json` in a data directory: the peer's ports, its trusted LANs, and fingerprints of its keys."""
 
-from __future__ import annotations
-
 import hmac
 from pathlib import Path
 from typing import Annotated, Any

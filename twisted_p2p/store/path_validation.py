@@ -1,7 +1,5 @@
 """Validates and resolves the paths that users give in options and arguments."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable

@@ -4,8 +4,6 @@
 bans, because of a permission or a brief failure of its disk.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 

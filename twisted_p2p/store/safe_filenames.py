@@ -1,7 +1,5 @@
 """Sanitises file names received from other peers."""
 
-from __future__ import annotations
-
 import ntpath
 import os
 import re

@@ -1,7 +1,5 @@
 """Provides a portable `select.poll`, also where Python lacks it."""
 
-from __future__ import annotations
-
 import os
 import select
 import stat

@@ -1,7 +1,5 @@
 """Measures the memory and the descriptors that this process uses."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 

@@ -5,8 +5,6 @@ thread that needs the lock, both would wait forever. A long wait therefore relea
 it holds an `exclusive_lock`. Both are plain RLocks, so that taking them costs nothing extra.
 """
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import weakref

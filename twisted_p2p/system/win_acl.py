@@ -1,7 +1,5 @@
 """Creates and checks Windows access control lists (ACLs), which take the place of Unix file modes."""
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import getpass

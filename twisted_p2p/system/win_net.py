@@ -3,8 +3,6 @@
 The output of `route print` and `arp -a` depends on the language and on the console's code page; this API does not.
 """
 
-from __future__ import annotations
-
 import ctypes
 import msvcrt  # noqa: F401  # elsewhere, importing this module fails with ModuleNotFoundError
 import socket

@@ -1,7 +1,5 @@
 """Lets ordinary threads block on calls in the reactor thread. `asyncio_bridge` is the asyncio equivalent."""
 
-from __future__ import annotations
-
 import queue
 from collections.abc import Callable
 from concurrent.futures import Future

@@ -4,8 +4,6 @@ They first get half of the time for the messages in their queues. The consumers 
 because the next run gets their messages, and the running calls get the other half.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Decides when to confirm a direct message that waits for a handler thread or an event loop."""
 
-from __future__ import annotations
-
 import threading
 from typing import Any
 

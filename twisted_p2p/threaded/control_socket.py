@@ -1,7 +1,5 @@
 """Opens the control socket through which the `p2p` command reaches an embedded peer that has a data directory."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 from typing import Any

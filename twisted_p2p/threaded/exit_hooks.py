@@ -1,7 +1,5 @@
 """Exit hooks that stop all running peers when the process exits."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import sys

@@ -1,7 +1,5 @@
 """Blocking and asyncio iterators over a node's message log, which several threads or tasks can share."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

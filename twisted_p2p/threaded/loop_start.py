@@ -1,7 +1,5 @@
 """Starts a peer for an asyncio task, and stops it again if that task is cancelled."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from concurrent.futures import Future

@@ -1,7 +1,5 @@
 """The iterators that `Network.ask_stream` and `AsyncNetwork.ask_stream` return."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections import deque

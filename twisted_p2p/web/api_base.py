@@ -1,7 +1,5 @@
 """Base resources for the JSON API, with error mapping and request parsing."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Coroutine, Mapping
 from configparser import ConfigParser

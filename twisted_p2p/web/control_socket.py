@@ -1,7 +1,5 @@
 """The owner-only control socket through which the `p2p` command reaches a peer."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import secrets

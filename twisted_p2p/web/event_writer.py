@@ -1,7 +1,5 @@
 """Writes streamed HTTP responses: backpressure for any response, and server-sent events with keepalives."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`MonitoredNode`: runs a `Node` with the control socket, web page and metrics that `twistd p2p` provides."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Generates the OpenAPI 3.1 description of the HTTP API from its routing table."""
 
-from __future__ import annotations
-
 import inspect
 import re
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """Streams delivery receipts to HTTP clients as server-sent events."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.web.server import NOT_DONE_YET, Request

@@ -3,8 +3,6 @@
 Both the peer and the `p2p` command use this module. It avoids slow imports, so that the command starts quickly.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

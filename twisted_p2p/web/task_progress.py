@@ -1,7 +1,5 @@
 """Streams the progress of one task to an HTTP client as server-sent events."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -10,8 +10,6 @@ A file is *withdrawn* if its sender has announced the name again, and now denies
 is not fetched, but a copy of it is not overwritten either.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from math import inf
 from typing import Any

@@ -1,7 +1,5 @@
 """Handles the routes with which an HTTP client answers requests, or lists the peers that do."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from typing import Annotated, Any

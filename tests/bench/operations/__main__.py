@@ -11,8 +11,6 @@ A version is a release in tests/released, a checkout or a commit. The rivals nee
 and run only at the full size. If an area fails, the others still run, and the command exits with 1. Linux only.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """Writing to an archive in SQLite, and reading all of it."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import sqlite3

@@ -3,8 +3,6 @@
 python -m tests.bench.operations.areas AREA ours|rival SCALE SEED FILE
 """
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Named and acknowledged consumers in each API, their status beside a backlog, and the spool of queued broadcasts."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import os

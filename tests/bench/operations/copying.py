@@ -1,7 +1,5 @@
 """Copying a folder of small files, and updating the copy. The figures are per file of the folder."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable

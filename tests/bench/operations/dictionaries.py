@@ -1,7 +1,5 @@
 """Dictionaries: writes, reads and synchronisation; the asynchronous APIs; and opening one beside other dictionaries."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """Seeded inputs of varied shape and length. Every version and rival gets the same ones."""
 
-from __future__ import annotations
-
 import gc
 import random
 import string

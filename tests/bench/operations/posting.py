@@ -1,7 +1,5 @@
 """Posts and their receipts, beside broadcasts of the same records, between two peers with data directories."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.bench.operations.inputs import batches

@@ -1,7 +1,5 @@
 """Starts the peers, commands and servers of a trial, in its current directory and on loopback."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Reading the log: in Python, with `p2p follow`, and as server-sent events."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """A subscription that resumes with unread messages, and a peer that returns after three weeks."""
 
-from __future__ import annotations
-
 import inspect
 import sys
 import time

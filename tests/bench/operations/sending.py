@@ -1,7 +1,5 @@
 """Sending through a peer process: with the HTTP API, and with `p2p send --lines`."""
 
-from __future__ import annotations
-
 import json
 from itertools import islice
 

@@ -1,7 +1,5 @@
 """Short-lived programs, beside a peer whose log has many messages. The figures are per run of a program."""
 
-from __future__ import annotations
-
 import sys
 
 from tests.bench.broker import HOST

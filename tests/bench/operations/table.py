@@ -1,7 +1,5 @@
 """Collects the figures of the trials, and formats them as a Markdown table."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from statistics import median
 

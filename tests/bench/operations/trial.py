@@ -1,7 +1,5 @@
 """Measures the rows of one area, for one version or rival and at one size."""
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import json

@@ -1,7 +1,5 @@
 """Kinds of values, groups, direct messages, streamed replies and encryption, between two peers in one process."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import json

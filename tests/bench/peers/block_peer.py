@@ -6,8 +6,6 @@ TREE is the checkout from which twisted_p2p is imported. Each command is a JSON 
 its arguments (see `workers.py`).
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

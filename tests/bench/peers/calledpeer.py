@@ -1,7 +1,5 @@
 """Runs a peer in a subprocess, and calls its methods remotely."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

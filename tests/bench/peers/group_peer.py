@@ -5,8 +5,6 @@
 Each command is a JSON line whose `do` names a method of `BenchPeer`; the other fields are its arguments.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import threading

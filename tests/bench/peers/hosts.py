@@ -8,8 +8,6 @@ It reports its port and the end of publishing as JSON lines (see `workers.py`). 
 peers have the messages.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

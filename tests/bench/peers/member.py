@@ -5,8 +5,6 @@
 It prints `joined` when it is connected, and `heard` after COUNT messages. It imports only what such a program needs.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 

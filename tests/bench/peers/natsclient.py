@@ -6,8 +6,6 @@ Each client publishes on its own subject and subscribes to those of all clients.
 one stream on disk, which each client reads through an ordered consumer.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import ssl

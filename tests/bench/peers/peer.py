@@ -5,8 +5,6 @@
 TREE is the checkout from which to import `twisted_p2p`, if it is not this one.
 """
 
-from __future__ import annotations
-
 import importlib
 import os
 import sys

@@ -1,7 +1,5 @@
 """The settings of benchmark peers on emulated lines."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import attrs

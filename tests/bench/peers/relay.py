@@ -8,8 +8,6 @@ peers are unbounded.
 Each node of the tree has three children, and its log is an SQLite database. Messages have no id, title or timestamp.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Sequence
 from pathlib import Path

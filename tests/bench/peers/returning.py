@@ -6,8 +6,6 @@ It imports `twisted_p2p` from the checkout TREE, joins through PORT, and leaves 
 bytes. Messages of other sizes are fresh ones.
 """
 
-from __future__ import annotations
-
 import importlib
 import sys
 import time

@@ -8,8 +8,6 @@ itself. Each further line is a run for the caller. The program imports nothing f
 select any version of twisted_p2p.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import ssl

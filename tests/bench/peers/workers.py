@@ -1,7 +1,5 @@
 """Benchmark worker processes, which exchange commands and responses as JSON lines."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

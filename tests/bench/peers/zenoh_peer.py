@@ -6,8 +6,6 @@ The peers form a full mesh over TLS on loopback, without scouting or shared memo
 subscribes to all. A publisher blocks when its queue is full, because by default Zenoh would drop the message.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import threading

@@ -1,7 +1,5 @@
 """Checks that an application receives every message once and in order, and records the latency."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Sequence

@@ -3,8 +3,6 @@
 A row is a dict with `scenario`, `system`, `round`, and the scenario's measurements by name.
 """
 
-from __future__ import annotations
-
 import math
 import os
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Keeps the figures of a disturbed run out of the documents."""
 
-from __future__ import annotations
-
 import argparse
 import math
 from collections.abc import Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Tests for the benchmarks' bookkeeping and reports."""
 
-from __future__ import annotations
-
 import argparse
 import io
 import math

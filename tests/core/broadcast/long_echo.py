@@ -1,7 +1,5 @@
 """The tests of `test_echo.py` that take too long for the unit suite."""
 
-from __future__ import annotations
-
 from tests.core.broadcast.test_echo import WaveCase
 from twisted_p2p.core.broadcast.echo import MAX_WAVES, WAVE_BURST, WAVE_RATE
 

@@ -1,7 +1,5 @@
 """A peer passes its gap beside full logs, and the gap covers only what is lost or about to expire."""
 
-from __future__ import annotations
-
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 

@@ -1,7 +1,5 @@
 """The tests of `test_grafts.py` that take too long for the unit suite."""
 
-from __future__ import annotations
-
 from tests.core.broadcast.test_grafts import GraftServerCase
 from twisted_p2p.core import wire
 from twisted_p2p.core.config import LAN

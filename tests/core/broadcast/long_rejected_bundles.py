@@ -1,7 +1,5 @@
 """The tests of `test_rejected_bundles.py` that take too long for the unit suite."""
 
-from __future__ import annotations
-
 from tests.core.broadcast.test_rejected_bundles import LaxVerifier
 from tests.core.puppet import EPOCH, message
 from tests.core.test_hostile import WorldCase

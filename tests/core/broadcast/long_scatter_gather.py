@@ -1,7 +1,5 @@
 """The tests of `test_scatter_gather.py` that take too long for the unit suite."""
 
-from __future__ import annotations
-
 import msgspec
 
 from tests.core.broadcast.test_echo import NAME

@@ -1,7 +1,5 @@
 """Tests for the backlog: which of our bundles count as unconfirmed, and how long the log keeps them."""
 
-from __future__ import annotations
-
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 

@@ -1,7 +1,5 @@
 """Tests for the bans of origins: their durations, their records in the log, and their agreement with the ban list."""
 
-from __future__ import annotations
-
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 

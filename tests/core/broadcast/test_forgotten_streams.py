@@ -1,7 +1,5 @@
 """What a peer does with a stream after it has forgotten the stream."""
 
-from __future__ import annotations
-
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 

@@ -1,7 +1,5 @@
 """When a founder's start begins and ends to count, across joins, restarts and baseline transfers."""
 
-from __future__ import annotations
-
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 

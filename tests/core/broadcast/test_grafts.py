@@ -1,7 +1,5 @@
 """Tests for GRAFT: serving and batching requests, when they are sent, and neighbours that break their promises."""
 
-from __future__ import annotations
-
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 

@@ -1,7 +1,5 @@
 """The exact conditions under which a sender's new stream is held back and released."""
 
-from __future__ import annotations
-
 from tests.core.broadcast.test_order import CAROL, HOLD_TIMEOUT, NEW, OLD, OrderCase, bundles, opening
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Gap

@@ -1,7 +1,5 @@
 """Tests for catch-up in streams with several holes, for its limits, and for what it asks the overlay to do."""
 
-from __future__ import annotations
-
 import attrs
 
 from tests.core.broadcast.test_catchup import CAROL, RETRY_WINDOW, STREAM, CatchUpCase

@@ -1,7 +1,5 @@
 """Tests a FLOOR's list of old streams: its limits, and wanted streams. `tests.sim.long_weeks` tests the gaps."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import attrs

@@ -1,7 +1,5 @@
 """A sender's streams are delivered in order, the wait for an earlier stream is bounded, and exceptions are marked."""
 
-from __future__ import annotations
-
 import attrs
 import msgspec
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """Tests for the local peer's stream: its epoch, the check for a stale log, and what neighbours have been sent."""
 
-from __future__ import annotations
-
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 

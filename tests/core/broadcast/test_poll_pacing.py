@@ -1,7 +1,5 @@
 """Tests for `PollPacer`, which limits the backlog of slow handlers."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.core.broadcast.poll_pacing import MAX_RESPONDERS, PollPacer

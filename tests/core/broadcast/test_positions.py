@@ -1,7 +1,5 @@
 """Tests for stream positions, which outlive the bundles, and for the tombstones of forgotten streams."""
 
-from __future__ import annotations
-
 from hypothesis import example, given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """Pulled bundles in combination with retention, routes, backpressure, leaving and rate limits."""
 
-from __future__ import annotations
-
 import attrs
 
 from tests.core.broadcast.test_pull import ORIGIN, STREAM, TEXT, PullCase, block, offer, pull, refusal

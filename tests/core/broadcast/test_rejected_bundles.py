@@ -1,7 +1,5 @@
 """Tests for bundles that only some peers accept: only their origin is blamed, and only its stream is affected."""
 
-from __future__ import annotations
-
 import attrs
 
 from tests.core.broadcast.test_forwarding import BUNDLE, PushCase

@@ -1,7 +1,5 @@
 """How a peer treats links that fail, peers that catch up, and peers that join."""
 
-from __future__ import annotations
-
 import attrs
 import msgspec
 from twisted.trial.unittest import SynchronousTestCase

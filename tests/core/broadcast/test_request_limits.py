@@ -1,7 +1,5 @@
 """Tests for the graft timeout's estimator, the scores of promises, the budget for requests, and leftover state."""
 
-from __future__ import annotations
-
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 

@@ -1,7 +1,5 @@
 """Tests for sending on neighbour links: a slow reader misses nothing, and each turn's output is bounded."""
 
-from __future__ import annotations
-
 import attrs
 
 from tests.core.broadcast.test_forwarding import PushCase

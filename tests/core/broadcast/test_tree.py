@@ -1,7 +1,5 @@
 """Tests for Plumtree: which duplicates make a link lazy, and what makes it eager again."""
 
-from __future__ import annotations
-
 import attrs
 
 from tests.core.broadcast.test_forwarding import PushCase

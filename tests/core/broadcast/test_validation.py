@@ -1,7 +1,5 @@
 """Tests for validation before forwarding, and for bans on an origin's broadcasts."""
 
-from __future__ import annotations
-
 import attrs
 
 from tests.core.broadcast.test_forwarding import PushCase

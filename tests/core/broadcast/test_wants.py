@@ -1,7 +1,5 @@
 """The estimate of a floor that keeps rising. `long_full_logs.py` tests it between peers."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.core.broadcast.wants import WantedStream

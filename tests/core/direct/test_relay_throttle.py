@@ -1,7 +1,5 @@
 """Tests for applying the relay rate to file data in forwarded messages."""
 
-from __future__ import annotations
-
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 

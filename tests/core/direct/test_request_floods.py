@@ -1,7 +1,5 @@
 """A peer that floods requests, responses or cancellations is paused, and neither starves others nor grows memory."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import count
 

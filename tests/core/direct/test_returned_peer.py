@@ -1,7 +1,5 @@
 """A peer is reachable as soon as the caller has its new record, whatever failed while it was away."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.core.direct.test_request_client import RequestClientCase, rpc_puppet

@@ -1,7 +1,5 @@
 """Peers that share a public address, as behind a carrier-grade NAT, and cannot connect to each other."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import permutations
 

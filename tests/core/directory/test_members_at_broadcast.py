@@ -1,7 +1,5 @@
 """Tests for tracking which peers were members at each of our broadcasts."""
 
-from __future__ import annotations
-
 from hypothesis import example, given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase

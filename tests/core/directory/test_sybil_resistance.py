@@ -1,7 +1,5 @@
 """Tests for the index of peers by address range."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 

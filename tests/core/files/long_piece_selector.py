@@ -1,7 +1,5 @@
 """Piece selection in models with many downloaders."""
 
-from __future__ import annotations
-
 import random
 
 from tests.core.files.test_piece_selector import PieceSelectorCase

@@ -1,7 +1,5 @@
 """Tests for the limits of decompression, and for what counts bytes on the wire."""
 
-from __future__ import annotations
-
 import os
 import tracemalloc
 from unittest import skipUnless

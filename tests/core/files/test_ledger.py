@@ -1,7 +1,5 @@
 """Tests for a holder's record of the first copies that it has uploaded."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.core.files.ledger import MAX_RESERVATION, UploadLedger

@@ -1,7 +1,5 @@
 """Tests for the manifests of shared files."""
 
-from __future__ import annotations
-
 import hashlib
 from pathlib import Path
 

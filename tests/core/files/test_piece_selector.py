@@ -1,7 +1,5 @@
 """Tests for which piece is requested from which holder."""
 
-from __future__ import annotations
-
 import random
 from collections import defaultdict
 

@@ -1,7 +1,5 @@
 """Tests for the rate and the window of a connection, and for the turns of the downloads that share it."""
 
-from __future__ import annotations
-
 from math import inf
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """Tests for the turns of a crowded holder's downloaders."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.core.files.upload_queue import CROWD_SIZE, UploadQueue

@@ -1,7 +1,5 @@
 """The tests of `test_penalties.py` that take too long for the unit suite."""
 
-from __future__ import annotations
-
 from tests.core.links.test_penalties import ALICE, PenaltyCase
 from twisted_p2p.core.config import LAN
 

@@ -1,7 +1,5 @@
 """Tests for admission control: proofs of the network key, and allow and deny lists."""
 
-from __future__ import annotations
-
 import ipaddress
 from itertools import product
 

@@ -1,7 +1,5 @@
 """Tests for `AccessPolicy`: which rule applies to which route."""
 
-from __future__ import annotations
-
 from ipaddress import ip_network
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Tests for the limits on dials to addresses learned from other peers."""
 
-from __future__ import annotations
-
 import random
 from types import SimpleNamespace
 

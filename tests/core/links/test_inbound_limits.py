@@ -1,7 +1,5 @@
 """Tests for each limit on inbound connections, below and above the limit."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import attrs

@@ -1,7 +1,5 @@
 """Tests for the handshake, framing errors, slow readers and the closing of links."""
 
-from __future__ import annotations
-
 import random
 
 import attrs

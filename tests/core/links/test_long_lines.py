@@ -1,7 +1,5 @@
 """Incomplete long lines take a bounded amount of memory, and a refused line lowers the limit for its peer."""
 
-from __future__ import annotations
-
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 

@@ -1,7 +1,5 @@
 """Tests for penalty points and bans."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import attrs

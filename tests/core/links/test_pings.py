@@ -1,7 +1,5 @@
 """Tests that pings detect a silent peer and tolerate a slow peer."""
 
-from __future__ import annotations
-
 import msgspec
 
 from tests.core.links.test_link_manager import LinkCase

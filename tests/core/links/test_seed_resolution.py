@@ -1,7 +1,5 @@
 """Tests for seed names that resolve to several hosts, possibly including the local peer."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.core.puppet import OWN, Puppet, Stage

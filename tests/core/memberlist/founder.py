@@ -1,7 +1,5 @@
 """A founder without a network, which signs member lists for tests."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from hashlib import sha256
 

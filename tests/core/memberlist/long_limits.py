@@ -1,7 +1,5 @@
 """The limits of a member list, at their real sizes."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.core.memberlist.founder import Founder, key_of, redemption

@@ -1,7 +1,5 @@
 """The ticket and the list version of an invitation: their encoding, and what a peer learns from them."""
 
-from __future__ import annotations
-
 import base64
 
 import attrs

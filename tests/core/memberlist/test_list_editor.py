@@ -1,7 +1,5 @@
 """Tests for drafting the next member list: its limits, the members of fleets, and the merger of conflicting lists."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.core.memberlist.founder import Founder, key_of, redemption

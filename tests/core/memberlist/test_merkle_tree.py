@@ -1,7 +1,5 @@
 """Merkle roots and inclusion proofs."""
 
-from __future__ import annotations
-
 from hashlib import sha256
 
 from twisted.trial.unittest import SynchronousTestCase

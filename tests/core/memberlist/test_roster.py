@@ -1,7 +1,5 @@
 """Whom a roster admits, by its lists, by redemptions and by proofs."""
 
-from __future__ import annotations
-
 import attrs
 from msgspec.structs import replace
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """Signed lists: proofs, differences, the floor, and the merging of conflicting lists."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import combinations, permutations
 

@@ -1,7 +1,5 @@
 """Long simulations of the failure detector."""
 
-from __future__ import annotations
-
 from tests.core.overlay.test_failure_detector import CAROL, WitnessCase
 from tests.core.puppet import Puppet
 from twisted_p2p.core import wire

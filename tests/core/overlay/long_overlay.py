@@ -1,7 +1,5 @@
 """Tries every delivery order of crossing neighbour requests."""
 
-from __future__ import annotations
-
 from tests.core.overlay.test_active_view import CrossingRequestCase
 from tests.core.pair import every_order
 

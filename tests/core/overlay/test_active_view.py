@@ -1,7 +1,5 @@
 """Tests for the active view: admission, eviction, and keeping exactly one link per pair of neighbours."""
 
-from __future__ import annotations
-
 import attrs
 import msgspec
 from hypothesis import example, given

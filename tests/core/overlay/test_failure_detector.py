@@ -1,7 +1,5 @@
 """Tests for failure detection: a failure needs a suspicion and a witness, and a leaving peer is never suspected."""
 
-from __future__ import annotations
-
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 

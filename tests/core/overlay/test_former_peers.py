@@ -1,7 +1,5 @@
 """Tests which peers are remembered after the directory has dropped them, and how often they are probed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import attrs

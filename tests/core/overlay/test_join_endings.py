@@ -1,7 +1,5 @@
 """A join, or one of its attempts, that has ended does not affect the next one."""
 
-from __future__ import annotations
-
 import msgspec
 
 from tests.core.overlay.test_join import CONTACT, FRIEND, GENESIS, JoinCase

@@ -1,7 +1,5 @@
 """Tests how one core spreads and enforces member lists, and checks its own list after a restore."""
 
-from __future__ import annotations
-
 import attrs
 from msgspec.structs import replace
 

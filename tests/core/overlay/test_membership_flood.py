@@ -1,7 +1,5 @@
 """Tests for flooding: each membership update is forwarded once, to every neighbour except its source."""
 
-from __future__ import annotations
-
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 

@@ -1,7 +1,5 @@
 """Tests to which peers of a small network a peer requests spare links."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.core.natpuppet import NATPuppet

@@ -1,7 +1,5 @@
 """Tests for a member that is told to join another network."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.core.puppet import Puppet, Stage

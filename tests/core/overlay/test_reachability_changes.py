@@ -1,7 +1,5 @@
 """Earlier observations about reachability end when a peer moves, becomes reachable or loses a neighbour."""
 
-from __future__ import annotations
-
 from tests.core.overlay.test_reachability_check import ROUTER, ReachCase, public
 from tests.core.puppet import Puppet, Stage
 from twisted_p2p.core import wire

@@ -1,7 +1,5 @@
 """Tests for reachability detection and dial-backs."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import attrs

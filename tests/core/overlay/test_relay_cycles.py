@@ -1,7 +1,5 @@
 """Failure detection for peers behind NAT whose records name other peers behind NAT as their relays."""
 
-from __future__ import annotations
-
 from tests.core.natpuppet import NATPuppet
 from tests.core.overlay.test_failure_detector import ALICE, CAROL, DetectionCase
 from tests.core.puppet import peer_id

@@ -1,7 +1,5 @@
 """Tests for relay clients: slot allocation and failure detection."""
 
-from __future__ import annotations
-
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 

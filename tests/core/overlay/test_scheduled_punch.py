@@ -1,7 +1,5 @@
 """Tests for scheduled hole punching between peers that have no relay."""
 
-from __future__ import annotations
-
 import random
 
 from twisted.trial.unittest import SynchronousTestCase

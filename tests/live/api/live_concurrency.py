@@ -1,7 +1,5 @@
 """`Network` and `AsyncNetwork` under concurrent use from tasks, threads and event loops, and under interruption."""
 
-from __future__ import annotations
-
 import asyncio
 import queue
 import signal

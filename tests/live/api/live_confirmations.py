@@ -1,7 +1,5 @@
 """Each way of confirming an only copy waits for its fsync, and each API reports a dictionary's earlier changes."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import queue

@@ -1,7 +1,5 @@
 """Routing of the library's log messages, with and without Twisted's logging configured."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Where the log lines of a `Node` and of the commands appear."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

@@ -1,7 +1,5 @@
 """The application may change or reuse a value as soon as it has handed the value over."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import queue

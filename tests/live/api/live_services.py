@@ -1,7 +1,5 @@
 """Service calls and handler concurrency, with real threads, event loops, processes and releases."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import signal

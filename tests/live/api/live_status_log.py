@@ -1,7 +1,5 @@
 """What programs log about their peers: the lines at the level INFO, and the warning about gaps."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import sys

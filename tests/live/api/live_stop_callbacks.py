@@ -1,7 +1,5 @@
 """The callbacks for which a stop waits: what they can call, and what happens to their messages."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import queue

@@ -1,7 +1,5 @@
 """Streamed replies between `Network` and `AsyncNetwork` peers on real sockets."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import queue

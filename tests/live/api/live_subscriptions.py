@@ -1,7 +1,5 @@
 """Subscriptions on real sockets, and the camera example."""
 
-from __future__ import annotations
-
 import asyncio
 import queue
 import re

@@ -1,7 +1,5 @@
 """Tunnel connections as real sockets: each end of file, reset and limit reaches the program as it would in TCP."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import errno

@@ -1,7 +1,5 @@
 """Validators, bans and signatures on real sockets, with the blocking and asyncio APIs and with released peers."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Bytes and typed values on real sockets, with both threaded APIs."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import queue

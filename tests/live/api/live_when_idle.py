@@ -1,7 +1,5 @@
 """`when_idle` of `Network` and `AsyncNetwork`, whose handlers can outlive their callers in threads and tasks."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Iterator

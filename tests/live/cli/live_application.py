@@ -1,7 +1,5 @@
 """Applications under twistd: `--app`, `--config` and the `.tac` example."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

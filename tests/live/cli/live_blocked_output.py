@@ -1,7 +1,5 @@
 """A peer keeps serving while its output is blocked, as by Ctrl-S or a pipe that is not read."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

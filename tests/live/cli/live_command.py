@@ -1,7 +1,5 @@
 """The `p2p` command against running peers, compared with docs/reference/cli.md and the quickstart."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

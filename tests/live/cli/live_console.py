@@ -1,7 +1,5 @@
 """The console's line editor, on a real pseudo-terminal. Starting a peer is the main cost, so each test checks a lot."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """What a user reads about a peer that is cut off from its network, or whose network has no founder."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

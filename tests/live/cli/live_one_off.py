@@ -1,7 +1,5 @@
 """`p2p share --once` on a public host, and `p2p fetch INVITATION` behind NAT."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

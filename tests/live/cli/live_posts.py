@@ -1,7 +1,5 @@
 """`p2p send --store` to a member that is never online together with the sender."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from tests.live.cli.live_command import shell

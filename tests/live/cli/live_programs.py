@@ -1,7 +1,5 @@
 """The command `p2p` controlling a `Network` that a Python program runs with a data directory."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The command `p2p` in cron jobs and scripts: closed streams, full disks and broken pipes."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Signals during startup are neither lost nor unexpectedly fatal."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """The command `p2p` resolves `~` in a data directory as a Python program does."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`p2p serve` and `p2p connect` with real programs, as the guide shows them."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

@@ -1,7 +1,5 @@
 """The guide's recipe for SSH, with real OpenSSH behind two NATs: reboots, and changes of the network."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """`twistd p2p` from the user's side: startup, events, piped input, signals and invalid options."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

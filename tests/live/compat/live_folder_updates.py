@@ -1,7 +1,5 @@
 """A folder with a manifest of two pieces is updated between current peers and a peer of an earlier release."""
 
-from __future__ import annotations
-
 import json
 import sys
 from pathlib import Path

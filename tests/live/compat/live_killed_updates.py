@@ -1,7 +1,5 @@
 """A fetch is killed when it has replaced half of the files, and the same or another release continues it."""
 
-from __future__ import annotations
-
 import json
 import os
 import random

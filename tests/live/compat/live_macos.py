@@ -1,7 +1,5 @@
 """macOS-specific behaviour, tested on Linux with a Python that imitates macOS (`tests/macos`)."""
 
-from __future__ import annotations
-
 import json
 import os
 import resource

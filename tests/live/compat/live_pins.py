@@ -1,7 +1,5 @@
 """The previous release's surface.json matches the archived code of that release."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Interoperability between the current code and released versions."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Dictionary synchronisation between the current code and the supported releases, in both directions."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """A private group of release 1.3.0 keeps its data and its members, and is protected once they are upgraded."""
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 import sys

@@ -1,7 +1,5 @@
 """A group's archive and a watched folder that release 1.4.0 has written open whole, and stay private."""
 
-from __future__ import annotations
-
 import contextlib
 import secrets
 import signal

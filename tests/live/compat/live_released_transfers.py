@@ -1,7 +1,5 @@
 """Files and folders travel between current peers and an older one: directly, through a relay and through a proxy."""
 
-from __future__ import annotations
-
 import json
 import random
 import sys

@@ -1,7 +1,5 @@
 """A running network is upgraded one peer at a time, during a folder transfer and a stream of blocks."""
 
-from __future__ import annotations
-
 import json
 import random
 import re

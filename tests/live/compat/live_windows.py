@@ -1,7 +1,5 @@
 """Peers on Windows Python under Wine (`tests/wine`), in one network with native peers."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Lets one test process stand for several worker processes."""
 
-from __future__ import annotations
-
 import itertools
 import secrets
 from collections.abc import Callable, Iterator

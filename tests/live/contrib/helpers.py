@@ -1,7 +1,5 @@
 """Helpers for the tests of the channel layer. Importing this module configures Django."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import inspect

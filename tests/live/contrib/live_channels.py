@@ -1,7 +1,5 @@
 """The channel layer against Channels' layer specification, with real peers in one process."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

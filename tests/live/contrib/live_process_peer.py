@@ -1,7 +1,5 @@
 """What the adapters wait for, when their peer stops, and what it logs."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

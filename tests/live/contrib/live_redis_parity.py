@@ -1,7 +1,5 @@
 """One suite of behaviour for Redis and for the adapters. The guide lists each difference that is asserted here."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import decimal

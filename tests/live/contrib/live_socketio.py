@@ -1,7 +1,5 @@
 """The Socket.IO managers, with real peers in one process. The servers record what they would send to clients."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -1,7 +1,5 @@
 """Archive peers as real processes: crashes at random times, database outages, and compatibility with releases."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """The archive's connection to a real PostgreSQL server: login, settings from the URL, and reconnection."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from pathlib import Path

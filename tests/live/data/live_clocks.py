@@ -4,8 +4,6 @@ The system clock is not changed. A sitecustomize module patches `time.time` in e
 reads from a file.
 """
 
-from __future__ import annotations
-
 import signal
 import sys
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 python -m pytest -s tests/live/data/live_dictionary.py
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

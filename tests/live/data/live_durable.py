@@ -3,8 +3,6 @@
 python -m pytest -s tests/live/data/live_durable.py --full
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

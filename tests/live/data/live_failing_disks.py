@@ -1,7 +1,5 @@
 """Real disks that fail to write, or drop out, and then return. The tests need root."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Programs that resume with `all_messages(after=offsets)`, as real processes beside a real archive."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

@@ -1,7 +1,5 @@
 """Real power failures: a peer's ext4 file system drops everything that was not synced. The tests need root."""
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

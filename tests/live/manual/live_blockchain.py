@@ -1,7 +1,5 @@
 """Runs docs/examples/blockchain.py. With --full, a late node syncs 100,000 transactions."""
 
-from __future__ import annotations
-
 import re
 import signal
 import sqlite3

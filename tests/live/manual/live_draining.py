@@ -1,7 +1,5 @@
 """Restarts workers under load, with the programs and commands of the guides, and checks that no work is lost."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

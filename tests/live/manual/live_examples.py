@@ -1,7 +1,5 @@
 """Runs docs/examples and the programs in the docs, and checks their output."""
 
-from __future__ import annotations
-
 import json
 import random
 import re

@@ -1,7 +1,5 @@
 """Checks what a new user sees first: the README's program, and the output of twistd in a terminal."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import sys

@@ -3,8 +3,6 @@
 `tests/examples/test_guides.py` lists the test of each guide.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -4,8 +4,6 @@
 `live_services.py`, and the camera in `live_subscriptions.py`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

@@ -4,8 +4,6 @@ Each host is a network namespace in which one name resolves to all hosts. The te
 uses two peers, or with --full six, as in docs/operate/kubernetes.yaml.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

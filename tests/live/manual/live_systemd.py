@@ -1,7 +1,5 @@
 """The settings of the systemd units in docs, and the notifications of a peer. `live_booted.py` runs the units."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

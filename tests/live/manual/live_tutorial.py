@@ -1,7 +1,5 @@
 """Runs the commands and the programs of the quickstart and the migration page, and compares their output."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """Follows a guide as its reader does: takes the commands and programs from the page, and runs them in order."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import sys

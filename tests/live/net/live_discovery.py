@@ -1,7 +1,5 @@
 """LAN discovery and interface listing on the real kernel, in network namespaces."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -6,8 +6,6 @@ Each test prints the time to convergence: every peer has received every message 
 exactly the live peers, and the active views are symmetric and within their size limits.
 """
 
-from __future__ import annotations
-
 import signal
 import time
 

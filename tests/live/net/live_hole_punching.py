@@ -5,8 +5,6 @@
 The Internet and the private networks are network namespaces. The tests are skipped if these cannot be created.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import time

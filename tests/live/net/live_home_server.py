@@ -1,7 +1,5 @@
 """Three LANs and no public host, with MiniUPnPd as the router. Every peer runs in a namespace of the lab."""
 
-from __future__ import annotations
-
 import importlib.util
 import json
 import re

@@ -6,8 +6,6 @@ The hosts are network namespaces; the tests are skipped where those are not perm
 prints the time to convergence.
 """
 
-from __future__ import annotations
-
 import json
 import statistics
 import sys

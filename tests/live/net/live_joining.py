@@ -3,8 +3,6 @@
 The private networks and the Internet are network namespaces. The tests are skipped where those are not permitted.
 """
 
-from __future__ import annotations
-
 import re
 import signal
 import subprocess

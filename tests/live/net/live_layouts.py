@@ -3,8 +3,6 @@
 To add a layout, write a function that prepares the lab, and list it in `LAYOUTS`.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

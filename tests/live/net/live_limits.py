@@ -1,7 +1,5 @@
 """Behaviour at resource limits: file descriptors, message size and network capacity."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

@@ -4,8 +4,6 @@ Transports in memory lack two behaviours that matter here. Linux reports a reset
 which may be a write. Twisted reports the loss of a half-closed socket from inside `loseConnection`.
 """
 
-from __future__ import annotations
-
 import select
 import sys
 from collections.abc import AsyncIterator, Callable

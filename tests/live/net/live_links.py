@@ -1,7 +1,5 @@
 """Link edge cases: self-dials, simultaneous dials, every kind of disconnection, and badly timed crashes."""
 
-from __future__ import annotations
-
 import random
 import signal
 import socket

@@ -1,7 +1,5 @@
 """Messages of 8 MiB between real processes whose only changed setting is `message_max`."""
 
-from __future__ import annotations
-
 import base64
 import os
 import subprocess

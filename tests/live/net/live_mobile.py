@@ -1,7 +1,5 @@
 """Peers on a line that fades, loses packets and queues deeply, and `METERED` peers behind a forgetful NAT."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable, Iterator

@@ -6,8 +6,6 @@ The Internet and the private networks are network namespaces; the tests are skip
 test prints its measurements.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -1,7 +1,5 @@
 """A network of twenty twistd processes under churn."""
 
-from __future__ import annotations
-
 import signal
 
 from tests.live.network import LiveNetwork

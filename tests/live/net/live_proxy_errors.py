@@ -1,7 +1,5 @@
 """The commands behind Squid and `ssh -D`: joins, failures and credentials. `live_layouts.py` tests the features."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 

@@ -3,8 +3,6 @@
 The hosts are network namespaces; the test is skipped where those are not permitted.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Checks a relay's `ReceiveWindow` against the running kernel, on a loopback connection and in virtual time."""
 
-from __future__ import annotations
-
 import socket
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Two peers behind separate NATs exchange requests through a public relay."""
 
-from __future__ import annotations
-
 import sys
 
 import pytest

@@ -1,7 +1,5 @@
 """Discovery and invitations on real interfaces, where two LANs have the same subnet and differ only in their router."""
 
-from __future__ import annotations
-
 import re
 
 import attrs

@@ -1,7 +1,5 @@
 """Scaled-down runs of the checks in tests/bench/sizes.py, whose defaults are larger."""
 
-from __future__ import annotations
-
 from tests.bench.sizes import main
 from tests.scale import sized
 

@@ -1,7 +1,5 @@
 """Access control with real processes: key files, allow and deny lists, SIGHUP, and the log lines of both sides."""
 
-from __future__ import annotations
-
 import os
 import pty
 import secrets

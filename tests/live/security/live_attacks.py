@@ -6,8 +6,6 @@ in docs/development/security-tests.md. The limits on latency, CPU time and memor
 several times the usual values. CPU limits are relative to the cost of a small message, measured at the same time.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path

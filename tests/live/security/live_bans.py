@@ -1,7 +1,5 @@
 """Bans with real processes: a peer that violates the protocol is refused, and the bans command lists and lifts bans."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

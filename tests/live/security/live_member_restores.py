@@ -1,7 +1,5 @@
 """Restoring the backups, also those of earlier releases, in a network with an expelled peer, with real processes."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Revocable membership with real processes: invitations by name, expulsion, restarts, NAT and an older release."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """What another user of the machine gets by default: nothing through the web port, the default address or the files."""
 
-from __future__ import annotations
-
 import shutil
 import stat
 import subprocess

@@ -1,7 +1,5 @@
 """Process-level security of a peer: terminal escape injection, key secrecy, and running unprivileged."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import json

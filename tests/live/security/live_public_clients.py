@@ -1,7 +1,5 @@
 """In a home with global IPv6 addresses, `--lan` needs no consent, but a client from such an address does."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator
 

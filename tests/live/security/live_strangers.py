@@ -1,7 +1,5 @@
 """Unauthenticated clients on a peer's port: idle connections, other protocols, junk and impersonation."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

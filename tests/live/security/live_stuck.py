@@ -1,7 +1,5 @@
 """Peers that hold TLS links idle, ignore pings or violate the handshake order."""
 
-from __future__ import annotations
-
 import contextlib
 import ssl
 import time

@@ -1,7 +1,5 @@
 """Smoke tests that run the benchmarks in tests/bench with very small workloads."""
 
-from __future__ import annotations
-
 import json
 import math
 import shutil

@@ -1,7 +1,5 @@
 """Runs the benchmark of Fly.io's broadcast challenge on one simulated network."""
 
-from __future__ import annotations
-
 from statistics import median
 
 from tests.bench.challenge import LATENCY, PEERS, measure

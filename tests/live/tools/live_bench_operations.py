@@ -1,7 +1,5 @@
 """A smoke test of the benchmark of operations, with a very small workload."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The background jobs of `.ci/run`, with stand-ins for the programs that it runs."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -1,7 +1,5 @@
 """The command `python -m tests.fuzz`, as described in CONTRIBUTING.md."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Seeding of unit tests, checked with real test runners."""
 
-from __future__ import annotations
-
 import os
 import random
 import re

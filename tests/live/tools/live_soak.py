@@ -1,7 +1,5 @@
 """Short runs of the soak test. They are skipped, with its reason, where it cannot run."""
 
-from __future__ import annotations
-
 import re
 import signal
 import sys

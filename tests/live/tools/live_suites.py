@@ -1,7 +1,5 @@
 """Which tests pytest runs, and where: the project's configuration, applied to a tree of sample tests."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """The channel layer and the Socket.IO managers under real servers. These tests are too slow for every commit."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

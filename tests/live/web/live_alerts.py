@@ -1,7 +1,5 @@
 """Checks the alert rules and the dashboard in docs/operate with Prometheus's promtool, if it is installed."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Runs the dashboard example of docs/recipes/dashboard.md, and opens its web page in Chromium."""
 
-from __future__ import annotations
-
 import re
 import signal
 import sys

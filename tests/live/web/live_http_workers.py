@@ -1,7 +1,5 @@
 """Runs docs/examples/worker.mjs against each kind of peer that serves the HTTP API. Skipped without Node.js."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Tests a real peer against its own OpenAPI description, with requests that Schemathesis generates."""
 
-from __future__ import annotations
-
 import http.client
 import importlib.util
 import json

@@ -1,7 +1,5 @@
 """The web page in a real Chromium, if one is installed."""
 
-from __future__ import annotations
-
 import http.client
 import http.server
 import json

@@ -1,7 +1,5 @@
 """The Files tab in a real Chromium, if one is installed."""
 
-from __future__ import annotations
-
 import os
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path

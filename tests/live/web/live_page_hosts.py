@@ -1,7 +1,5 @@
 """The web page on a public host and behind NAT, in network namespaces and a real Chromium."""
 
-from __future__ import annotations
-
 import re
 import sys
 from pathlib import Path

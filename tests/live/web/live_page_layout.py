@@ -1,7 +1,5 @@
 """Every tab of the web page on small and large screens, in a real Chromium. The screenshots stay in `tmp_path`."""
 
-from __future__ import annotations
-
 import signal
 from pathlib import Path
 

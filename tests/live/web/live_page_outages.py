@@ -1,7 +1,5 @@
 """What the web page shows while peers are suspended, killed or restarted, in a real Chromium, if one is installed."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

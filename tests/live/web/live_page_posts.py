@@ -1,7 +1,5 @@
 """How the web page offers, sends and marks posts, in a real Chromium, if one is installed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """What the web page, `p2p status` and `p2p doctor` report of members, files, disks and tunnels, in a real Chromium."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import socket

@@ -1,7 +1,5 @@
 """The web page behind nginx, configured as in docs/operate/nginx.conf. Skipped if nginx is not installed."""
 
-from __future__ import annotations
-
 import base64
 import datetime
 import http.client

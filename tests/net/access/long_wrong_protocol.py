@@ -1,7 +1,5 @@
 """The tests of `test_wrong_protocol.py` that take too long for the unit suite."""
 
-from __future__ import annotations
-
 from tests.net.access.test_wrong_protocol import REQUEST, WrongProtocolClientCase
 from twisted_p2p.net.wrong_protocol import REPEAT_INTERVAL
 

@@ -1,7 +1,5 @@
 """Tests for admission by network keys and access lists, with TLS and real files but without sockets."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A network is open to strangers only with the user's consent: from the Internet, and after the loss of its key."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.net.machines import HOME, INTERNET, MachinesCase

@@ -1,7 +1,5 @@
 """Tests for the log of refused links."""
 
-from __future__ import annotations
-
 from twisted.logger import LogLevel, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 

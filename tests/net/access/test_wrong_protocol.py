@@ -1,7 +1,5 @@
 """Tests that clients of other protocols are detected, disconnected, and logged with a rate limit."""
 
-from __future__ import annotations
-
 from hypothesis import example, given
 from hypothesis import strategies as st
 from twisted.internet.address import IPv4Address

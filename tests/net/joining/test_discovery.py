@@ -1,7 +1,5 @@
 """Identifying the attached LANs."""
 
-from __future__ import annotations
-
 from ipaddress import IPv4Interface
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """Tests for joining by invitation, on an in-memory reactor."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

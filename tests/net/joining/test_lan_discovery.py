@@ -1,7 +1,5 @@
 """Tests for LAN discovery on in-memory networks. No packets are sent."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

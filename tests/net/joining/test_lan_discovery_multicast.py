@@ -1,7 +1,5 @@
 """Multicast memberships, on a model of the Linux kernel."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

@@ -1,7 +1,5 @@
 """Tests for ranges of ports, to listen on and to join through."""
 
-from __future__ import annotations
-
 import errno
 import os
 

@@ -1,7 +1,5 @@
 """Tests for resolving host names in dedicated threads."""
 
-from __future__ import annotations
-
 import queue
 import socket
 import threading

@@ -1,7 +1,5 @@
 """Two open networks on one LAN: what discovery, a rejoin and the user's own choices make of a stranger."""
 
-from __future__ import annotations
-
 import shutil
 
 from tests.net.machines import INTERNET, MachinesCase

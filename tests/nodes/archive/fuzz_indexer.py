@@ -17,8 +17,6 @@ follow the feed, before that stops and while the archive is still slow.
 Each case that the checks accept cites the sentence that tells the user. It is in the archive guide.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import sys

@@ -1,7 +1,5 @@
 """An indexer and an archive in virtual time, for the tests of `all_messages(after=offsets)`."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """The tests of `test_backfill.py` that take too long for the unit suite."""
 
-from __future__ import annotations
-
 import sqlite3
 
 from tests.nodes.archive.test_backfill import FillingCase

@@ -3,8 +3,6 @@
 `P2P_ARCHIVE_SEEDS=0-199` runs more seeds, and `P2P_ARCHIVE_SEEDS=17` a single one.
 """
 
-from __future__ import annotations
-
 import os
 import random
 

@@ -1,7 +1,5 @@
 """Runs the table of misbehaving peers against the history reader, the backfill and the repair."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -1,7 +1,5 @@
 """The tests of `test_missing_bundles.py` that take too long for the unit suite."""
 
-from __future__ import annotations
-
 from tests.nodes.archive.test_missing_bundles import ChangingPageCase
 from twisted_p2p.nodes.archive.backfill import START_DELAY
 

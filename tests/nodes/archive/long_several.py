@@ -1,7 +1,5 @@
 """Long simulations of several archives that are dishonest or fail at random."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any

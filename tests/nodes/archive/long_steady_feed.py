@@ -1,7 +1,5 @@
 """Readers beside a feed that never pauses, and beside a replica that is broken or slow."""
 
-from __future__ import annotations
-
 import attrs
 from twisted.internet.defer import Deferred, succeed
 

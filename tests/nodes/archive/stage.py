@@ -1,7 +1,5 @@
 """A sender, real archives and mock archives in virtual time."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import sqlite3

@@ -1,7 +1,5 @@
 """Tests that a new archive copies the history of an existing archive."""
 
-from __future__ import annotations
-
 import sqlite3
 
 import attrs

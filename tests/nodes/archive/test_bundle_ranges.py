@@ -1,7 +1,5 @@
 """Tests of the set operations on ranges of bundles."""
 
-from __future__ import annotations
-
 from hypothesis import example, given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase

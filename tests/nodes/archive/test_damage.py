@@ -1,7 +1,5 @@
 """The reader's error and the archive's log name a damaged row, and the logged statements repair it."""
 
-from __future__ import annotations
-
 import re
 
 from tests.logs import logged, texts

@@ -1,7 +1,5 @@
 """Tests of an archive's SQLite database: schema, queries, transactions and errors."""
 
-from __future__ import annotations
-
 import errno
 import re
 import sqlite3

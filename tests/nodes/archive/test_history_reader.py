@@ -1,7 +1,5 @@
 """Tests that a newcomer reads the whole history: from an archive, and then from its own log."""
 
-from __future__ import annotations
-
 import base64
 import random
 from types import SimpleNamespace

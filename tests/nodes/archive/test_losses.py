@@ -1,7 +1,5 @@
 """A loss that the archives have recorded reaches a reader as a gap, also if no peer remembers the stream."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.logger import LogLevel

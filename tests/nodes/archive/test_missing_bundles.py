@@ -1,7 +1,5 @@
 """Reading ranges of bundles beside an archive that misbehaves only in its replies to such requests."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Callable
 from itertools import count

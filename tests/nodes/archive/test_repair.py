@@ -1,7 +1,5 @@
 """Tests when an archive compares itself with another one, and when it gives up."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

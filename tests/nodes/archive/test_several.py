@@ -1,7 +1,5 @@
 """Tests that readers and archives obtain the union of several incomplete, restarting or dishonest archives."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import sqlite3

@@ -1,7 +1,5 @@
 """Tests for validators on the paths from archives."""
 
-from __future__ import annotations
-
 from tests.nodes.archive.stage import ArchiveCase
 from tests.nodes.archive.test_several import Archive
 from twisted_p2p import Message

@@ -1,7 +1,5 @@
 """Tests that the archive writer stores each message once and in order, despite failures."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import sqlite3

@@ -9,8 +9,6 @@ dictionary. The invariants:
 - convergence: once the faults end, all copies have the highest entry of each key, without any call.
 """
 
-from __future__ import annotations
-
 import random
 import sys
 

@@ -1,7 +1,5 @@
 """Long simulations of direct requests."""
 
-from __future__ import annotations
-
 from tests.nodes.direct.test_direct_messaging import DirectCase
 
 

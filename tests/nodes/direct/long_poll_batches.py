@@ -1,7 +1,5 @@
 """A batch of `ask_all` calls slows down to the pace of its handlers, and only if that saves responses."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """The tests of `test_replies.py` that take too long for the unit suite."""
 
-from __future__ import annotations
-
 import gc
 from collections.abc import AsyncIterator
 

@@ -1,7 +1,5 @@
 """Long responses to `ask_all`, with directories that are samples."""
 
-from __future__ import annotations
-
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 

@@ -1,7 +1,5 @@
 """Tests for `Node.ask_all`, the scatter-gather request."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred

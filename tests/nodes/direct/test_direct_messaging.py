@@ -1,7 +1,5 @@
 """Tests for direct messages and RPC through the `Node` API."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred, succeed

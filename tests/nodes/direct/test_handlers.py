@@ -1,7 +1,5 @@
 """Tests for `on_direct(concurrency=N)`, and for `on_direct` as a decorator."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

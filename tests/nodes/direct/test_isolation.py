@@ -1,7 +1,5 @@
 """The handlers and iterators of a `Node` do not see the context variables of other requests."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextvars import ContextVar
 from typing import Any

@@ -1,7 +1,5 @@
 """`ask_all` collects the responses that are too long for an echo."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.trial.unittest import SynchronousTestCase
 

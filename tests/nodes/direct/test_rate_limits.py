@@ -1,7 +1,5 @@
 """A rate limit slows a caller down, and leaves its results as they are."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import CancelledError, gatherResults
 from twisted.trial.unittest import SynchronousTestCase
 

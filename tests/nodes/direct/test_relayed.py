@@ -1,7 +1,5 @@
 """Tests for direct messages and requests that are relayed to peers behind NAT."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

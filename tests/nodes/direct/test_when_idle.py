@@ -1,7 +1,5 @@
 """Tests for `Node.when_idle`. `tests/live/api/live_when_idle.py` covers threads and event loops."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import CancelledError, Deferred, gatherResults
 
 from tests.nodes.direct.test_direct_messaging import DirectCase

@@ -1,7 +1,5 @@
 """Long simulations of receipts for files."""
 
-from __future__ import annotations
-
 from tests.nodes.files.test_complete_copies import WhoHasCase
 
 

@@ -1,7 +1,5 @@
 """Long simulations of fetches from faulty holders."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import CancelledError

@@ -1,7 +1,5 @@
 """Long simulations of the look-up of file holders."""
 
-from __future__ import annotations
-
 import random
 
 from tests.nodes.files.peers import files_of

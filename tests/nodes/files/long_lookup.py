@@ -1,7 +1,5 @@
 """Finding the holders of files when there are more holders than direct links."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tests.nodes.files.peers import honest_reply, intercept

@@ -1,7 +1,5 @@
 """Runs the table of misbehaving peers against the download of a file."""
 
-from __future__ import annotations
-
 from tests.nodes.files.peers import files_of
 from tests.nodes.files.test_misbehaving import DATA, STAGES, MisbehavingHolderCase
 from tests.nodes.pull.misbehaviours import CASES, MISBEHAVIOURS

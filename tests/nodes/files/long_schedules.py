@@ -1,7 +1,5 @@
 """File look-ups, fetches and receipts under seeded fault schedules."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from twisted.trial.unittest import SynchronousTestCase

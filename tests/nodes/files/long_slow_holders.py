@@ -1,7 +1,5 @@
 """The tests of `test_slow_holders.py` that take too long for the unit suite."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

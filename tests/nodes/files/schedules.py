@@ -13,8 +13,6 @@ The invariants:
 - When all calls have ended, no job is running and no request is sent.
 """
 
-from __future__ import annotations
-
 import random
 import sys
 from collections import Counter, deque

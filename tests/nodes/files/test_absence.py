@@ -1,7 +1,5 @@
 """A failed fetch distinguishes a confirmed absence from an unknown state."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred, fail

@@ -1,7 +1,5 @@
 """Asking one peer which of several files it lacks."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 

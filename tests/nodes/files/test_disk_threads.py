@@ -1,7 +1,5 @@
 """Tests for the disk thread pool. Results are queued until the test, acting as the reactor, delivers them."""
 
-from __future__ import annotations
-
 import gc
 import os
 import queue

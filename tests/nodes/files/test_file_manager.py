@@ -1,7 +1,5 @@
 """Tests for `share` and `fetch` in an in-memory network, where pieces are transferred with direct requests."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

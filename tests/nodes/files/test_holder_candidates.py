@@ -1,7 +1,5 @@
 """Tests for choosing among the holders of a file, and for batching look-ups into polls."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 from twisted.internet.defer import CancelledError, Deferred

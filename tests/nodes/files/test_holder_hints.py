@@ -1,7 +1,5 @@
 """Index hints: their size, and what a requester accepts."""
 
-from __future__ import annotations
-
 from hashlib import sha256
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """Finding the holders of many small files, in virtual time."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred

@@ -1,7 +1,5 @@
 """Tests for the timer behind the timeouts of files and folders."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """Tests for the requests to one holder: how many run at once, what each asks for, and how they end."""
 
-from __future__ import annotations
-
 import random
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Tests for the pool of piece links, and for which fetches share a link."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred, succeed

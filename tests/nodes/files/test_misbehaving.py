@@ -1,7 +1,5 @@
 """The table of misbehaving peers, against look-ups, piece lists, pieces and receipts."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

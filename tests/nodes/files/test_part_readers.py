@@ -1,7 +1,5 @@
 """Tests for reading from a remote holder, over a piece link whenever one can be opened."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import Deferred, succeed

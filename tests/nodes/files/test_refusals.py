@@ -1,7 +1,5 @@
 """Tests for what `share` and `fetch` refuse, and for when piece links are dialled or doubted."""
 
-from __future__ import annotations
-
 import base64
 from pathlib import Path
 from types import SimpleNamespace

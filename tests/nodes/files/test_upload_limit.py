@@ -1,7 +1,5 @@
 """Tests for the upload limit, on transfers with direct requests."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

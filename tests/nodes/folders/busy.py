@@ -4,8 +4,6 @@ The writer appends to a log, adds pages, and may remove old ones or rewrite an i
 limits: a published index lasts longer than a fetch takes. The follower starts late, with the guide's long timeout.
 """
 
-from __future__ import annotations
-
 import random
 import tempfile
 from collections import Counter

@@ -5,8 +5,6 @@ disk has room, no file may be replaced or removed before the download of its ver
 Every third history has no hard links.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -3,8 +3,6 @@
 A history has edits, renames, links, crashes, power failures, changes during a transfer, and new inode numbers.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import os

@@ -1,7 +1,5 @@
 """Updates that are killed at each system call, or disturbed at random steps."""
 
-from __future__ import annotations
-
 import contextlib
 from collections import Counter
 from itertools import count

@@ -4,8 +4,6 @@ The model promises only what POSIX does. Each directory and each file independen
 the state of its last fsync. A file that was never synced keeps its size and mtime, and contains zeros.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

@@ -1,7 +1,5 @@
 """Emulates disks of a limited size, or without hard links, for the targets of fetches."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

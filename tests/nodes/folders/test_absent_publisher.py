@@ -1,7 +1,5 @@
 """A copy keeps its old version while no live peer has all of the new one."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests for the arguments of `share`, `fetch` and `unshare` that apply to folders."""
 
-from __future__ import annotations
-
 import os
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """A closed network does not compress several files together, because the length reveals text that they share."""
 
-from __future__ import annotations
-
 import attrs
 
 from tests.nodes.folders.test_sharing import FolderCase

@@ -1,7 +1,5 @@
 """Tests for the held folders of a node: which versions and copies are served, and how batches are read."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 

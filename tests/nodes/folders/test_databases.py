@@ -1,7 +1,5 @@
 """An update keeps the local edits of an SQLite database, and leaves no journal of it beside the new copy."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import sqlite3

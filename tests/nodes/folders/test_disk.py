@@ -1,7 +1,5 @@
 """Tests for manifests, batch names, scanning a source, and updating a target, without a network."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests for scans and updates that are interrupted, or whose folder changes while they run."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -1,7 +1,5 @@
 """Tests for the links, skipped paths and private entries of a folder, and for the download of its manifest."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

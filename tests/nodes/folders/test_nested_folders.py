@@ -1,7 +1,5 @@
 """Tests for fetch targets that lie inside a published folder, or contain one."""
 
-from __future__ import annotations
-
 import shutil
 
 from tests.logs import logged, texts

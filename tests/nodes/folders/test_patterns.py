@@ -1,7 +1,5 @@
 """Tests for `PatternList`, against Git."""
 
-from __future__ import annotations
-
 import os
 import random
 import shutil

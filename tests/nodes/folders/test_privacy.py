@@ -1,7 +1,5 @@
 """A new copy of a private folder or file is private, and an existing one keeps its mode."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any

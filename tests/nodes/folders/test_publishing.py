@@ -1,7 +1,5 @@
 """Tests for what a publisher leaves out, for the options that it keeps, and for the status of a folder."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

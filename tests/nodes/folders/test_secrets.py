@@ -1,7 +1,5 @@
 """A folder publishes well-known secrets only if the user has included them, or an earlier release did so."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A watcher publishes only what has come to rest."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """An update needs room for only one of its files."""
 
-from __future__ import annotations
-
 import random
 import shutil
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests for resolving a folder's name, and for answering look-ups, with scripted peers."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import msgspec

@@ -1,7 +1,5 @@
 """Tests that a follower waits for a new version without polling, and that held requests harm nothing else."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred

@@ -1,7 +1,5 @@
 """Helpers that build, read and compare directory trees, and apply a manifest without a network."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from pathlib import Path

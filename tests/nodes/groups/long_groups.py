@@ -1,7 +1,5 @@
 """The tests of `test_groups.py` that take too long for the unit suite."""
 
-from __future__ import annotations
-
 from tests.nodes.groups.test_groups import GroupTestCase, PrivateGroupCase
 from twisted_p2p.core.overlay.relay_server import MAX_CIRCUITS_PER_PEER
 from twisted_p2p.core.queries import relay_circuit_count

@@ -1,7 +1,5 @@
 """`Node.when_caught_up` with a long history."""
 
-from __future__ import annotations
-
 from tests.nodes.log.test_caught_up import MANY, SLOW, CatchingUpCase
 
 

@@ -1,7 +1,5 @@
 """The tests of `test_reader.py` that take too long for the unit suite."""
 
-from __future__ import annotations
-
 import attrs
 
 from tests.nodes.log.test_reader import CrashCase, MissingMessageCase, values

@@ -1,7 +1,5 @@
 """Tests for `Node.when_caught_up`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import attrs

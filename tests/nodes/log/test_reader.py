@@ -1,7 +1,5 @@
 """Tests for reading a peer's log from any cursor, including across crashes."""
 
-from __future__ import annotations
-
 import gc
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A simulated network with a member list, whose founder is Ann."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase

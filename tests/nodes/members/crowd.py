@@ -1,7 +1,5 @@
 """Fills a simulated founder's list with members that are not running."""
 
-from __future__ import annotations
-
 from tests.core.memberlist.founder import key_of
 from twisted_p2p.core.memberlist.entry_kinds import MEMBER, USED
 from twisted_p2p.core.memberlist.signed_list import MemberList

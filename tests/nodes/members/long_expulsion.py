@@ -1,7 +1,5 @@
 """The tests of `test_expulsion.py` that take too long for the unit suite."""
 
-from __future__ import annotations
-
 from tests.nodes.members.club import Club, ClubCase
 from tests.nodes.members.test_expulsion import ExpulsionCase, TwoFounderKeysCase
 from twisted_p2p import Kind, P2PError

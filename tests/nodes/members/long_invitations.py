@@ -1,7 +1,5 @@
 """The tests of `test_invitations.py` that take too long for the unit suite."""
 
-from __future__ import annotations
-
 import attrs
 
 from tests.nodes.members.club import Club, ClubCase

@@ -1,7 +1,5 @@
 """Member lists in networks with faulty members, network keys and sampled directories."""
 
-from __future__ import annotations
-
 import attrs
 
 from tests.nodes.members.club import Club, ClubCase

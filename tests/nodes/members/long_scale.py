@@ -1,7 +1,5 @@
 """A newcomer obtains a list of the maximum size, and the maximum number of pending redemptions."""
 
-from __future__ import annotations
-
 from tests.core.memberlist.founder import key_of, redemption
 from tests.nodes.members.club import Club, ClubCase
 from tests.nodes.members.crowd import add_absent_members

@@ -3,8 +3,6 @@
 python -m tests.nodes.members.long_schedules FIRST_SEED [LAST_SEED]
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 import sys

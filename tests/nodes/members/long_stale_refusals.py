@@ -1,7 +1,5 @@
 """A valid invitation admits a peer, even if the refusal of an earlier attempt is still in transit."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from twisted.internet.defer import Deferred

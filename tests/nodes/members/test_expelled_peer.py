@@ -1,7 +1,5 @@
 """What the application of an expelled peer experiences: its calls fail with the reason, until it is readmitted."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

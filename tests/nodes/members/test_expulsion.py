@@ -1,7 +1,5 @@
 """Expulsion: it ends all access, and holds through absences, partitions, NAT and a second copy of the founder's key."""
 
-from __future__ import annotations
-
 from tests.nodes.members.club import Club, ClubCase
 from twisted_p2p import P2PError
 from twisted_p2p.core.invitation import read_invitation

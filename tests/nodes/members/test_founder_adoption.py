@@ -1,7 +1,5 @@
 """Members that have joined without an invitation: when they enforce the list, and what `expel` does if they do not."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import Deferred
 
 from tests.nodes.members.club import Club, ClubCase

@@ -1,7 +1,5 @@
 """Joining a network with a member list: single-use and multi-use invitations, and the creation of the list."""
 
-from __future__ import annotations
-
 import attrs
 
 from tests.nodes.members.club import Club, ClubCase

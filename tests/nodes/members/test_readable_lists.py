@@ -1,7 +1,5 @@
 """The founder signs only member lists, and creates only invitations, that their readers accept."""
 
-from __future__ import annotations
-
 import attrs
 
 from tests import withheld

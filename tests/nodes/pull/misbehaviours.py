@@ -6,8 +6,6 @@ for behaviour, is_first in CASES:
         behaviour.install(network, faulty, dialect)
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

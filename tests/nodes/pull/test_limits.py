@@ -1,7 +1,5 @@
 """The limits of the puller: reply decoding, the request budget, and the source table."""
 
-from __future__ import annotations
-
 import json
 import random
 import zlib

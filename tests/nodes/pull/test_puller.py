@@ -1,7 +1,5 @@
 """Races, rounds and polls of the puller, with a toy protocol that serves a list of numbers page by page."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import attrs

@@ -1,7 +1,5 @@
 """The tests of `test_ask_any.py` that take too long for the unit suite."""
 
-from __future__ import annotations
-
 import attrs
 from twisted.internet.defer import gatherResults
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """Service calls under seeded random faults."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests for `ask_any`: discovery, balancing, and when a request goes to a second peer."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass
 from typing import Any

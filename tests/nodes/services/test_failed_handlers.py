@@ -1,7 +1,5 @@
 """The error for a failed handler refers to a peer's log, so it names that peer."""
 
-from __future__ import annotations
-
 from tests.nodes.services.test_streams import StreamCase
 from twisted_p2p import AskError
 

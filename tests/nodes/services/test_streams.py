@@ -1,7 +1,5 @@
 """Tests for `ask_any_stream`: a service call whose reply is streamed."""
 
-from __future__ import annotations
-
 from itertools import count
 
 from twisted.internet.defer import CancelledError, Deferred, gatherResults

@@ -1,7 +1,5 @@
 """Blocks and backlogs on limited lines. `tests.sim.line_rules` compares each rule with its absence."""
 
-from __future__ import annotations
-
 from statistics import mean, median
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """Long simulations of broadcasts under overload, churn and mass failure."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from itertools import pairwise

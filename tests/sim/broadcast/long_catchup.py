@@ -1,7 +1,5 @@
 """Simulations of peers that return after an absence."""
 
-from __future__ import annotations
-
 from tests.scale import sized
 from tests.sim.broadcast.test_broadcast import NetworkCase
 from twisted_p2p.core.config import LAN

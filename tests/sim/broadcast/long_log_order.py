@@ -1,7 +1,5 @@
 """Log order after a partition and with an older receiver, and its limits on slow lines."""
 
-from __future__ import annotations
-
 import random
 
 from tests.released import HERE

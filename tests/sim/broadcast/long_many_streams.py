@@ -1,7 +1,5 @@
 """A sender that loses power hundreds of times starts as many streams, and all of them arrive in order."""
 
-from __future__ import annotations
-
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 

@@ -1,7 +1,5 @@
 """The tests of `test_order.py` that take too long for the unit suite."""
 
-from __future__ import annotations
-
 from tests.released import SUPPORTED
 from tests.released.peers import add_released
 from tests.sim.broadcast.test_order import OrderCase

@@ -1,7 +1,5 @@
 """Tests that callers use and share the budget for polls, and that no peer of any release drops their polls."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from functools import partial

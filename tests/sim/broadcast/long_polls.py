@@ -1,7 +1,5 @@
 """Long simulations of polls."""
 
-from __future__ import annotations
-
 from tests.sim.broadcast.test_polls import SEEDS, AskAllCase
 
 

@@ -1,7 +1,5 @@
 """Long simulations of the cost and accuracy of receipts."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Tests routes in many random networks."""
 
-from __future__ import annotations
-
 from functools import partial
 from statistics import median
 

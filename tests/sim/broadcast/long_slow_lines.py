@@ -1,7 +1,5 @@
 """Broadcast on lines that all of a host's connections share: slow is not dead, and a backlog drains."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.sim.invariants import settles, violations

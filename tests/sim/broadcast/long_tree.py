@@ -1,7 +1,5 @@
 """Long simulations of the Plumtree broadcast tree under load and failures."""
 
-from __future__ import annotations
-
 from tests.scale import sized
 from tests.sim.broadcast.test_tree import PEERS, TreeCase
 from twisted_p2p.sim.core_checks import eager_neighbours, tree_connected

@@ -1,7 +1,5 @@
 """Long simulations of networks that reject invalid messages."""
 
-from __future__ import annotations
-
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 

@@ -1,7 +1,5 @@
 """Tests for the delivery, latency and cost of broadcasts under faults."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Simulated conversations that a peer has missed, and gets in the order of its neighbour's log."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from twisted.trial.unittest import SynchronousTestCase

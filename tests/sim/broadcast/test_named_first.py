@@ -1,7 +1,5 @@
 """The invariant `named_first` finds a reply that precedes its question."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.core.broadcast import log_order

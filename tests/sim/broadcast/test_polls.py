@@ -1,7 +1,5 @@
 """Tests that polls reach each live peer exactly once while peers crash or pause."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """Tests that receipts are accurate under faults, and cheap."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,7 +1,5 @@
 """Tests that small broadcasts take the quickest paths, and the shared tree wherever they cannot or should not."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 import attrs

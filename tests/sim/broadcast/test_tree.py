@@ -1,7 +1,5 @@
 """Tests that Plumtree builds a spanning tree from one bundle, and repairs it."""
 
-from __future__ import annotations
-
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 

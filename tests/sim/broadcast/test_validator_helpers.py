@@ -1,7 +1,5 @@
 """Simulations of validators and bans in whole networks."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.sim.peer import SimPeer

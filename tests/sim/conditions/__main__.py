@@ -4,8 +4,6 @@ Prints the geometric mean of the ratios of their times. Exits with 1 if the chec
 or in one case, or if a case fails only with the checkout. See docs/development/conditions.md.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import sys

@@ -12,8 +12,6 @@ A seed draws these conditions:
   network.
 """
 
-from __future__ import annotations
-
 import random
 from base64 import b64encode
 from functools import partial

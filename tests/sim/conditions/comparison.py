@@ -1,7 +1,5 @@
 """Plays a case with two versions in the same networks, and compares their times."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from statistics import geometric_mean
 

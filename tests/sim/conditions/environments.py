@@ -8,8 +8,6 @@ A seed draws these conditions:
 - NAT: None, or 60 % of the hosts behind NATs that allow hole punching or need relays.
 """
 
-from __future__ import annotations
-
 import random
 
 import attrs

@@ -8,8 +8,6 @@ A seed draws these conditions:
 - Churn: Every third receiver may arrive, leave or vanish halfway through.
 """
 
-from __future__ import annotations
-
 import random
 import tempfile
 from collections.abc import Callable, Generator, Iterator

@@ -8,8 +8,6 @@ at most one test of 740.
 is `WORSE` if log order defeats compression.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import Enum
 from math import copysign, hypot, log

@@ -1,7 +1,5 @@
 """Simulated peers that run the checkout or a pinned release, on the checkout's lines and shell."""
 
-from __future__ import annotations
-
 from importlib import import_module
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests that failure detection finds failed peers and does not accuse live ones."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from statistics import fmean, quantiles

@@ -1,7 +1,5 @@
 """Long simulations of peers that return after their streams, or those of others, were forgotten."""
 
-from __future__ import annotations
-
 from tests.sim.overlay.test_forgetting import FORGET_TIME, ForgettingCase
 from twisted_p2p.sim.delivery_checks import integrity
 from twisted_p2p.sim.hostile import make_hostile

@@ -1,7 +1,5 @@
 """Long simulations of genesis peers in a network with released peers."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.released import SUPPORTED

@@ -1,7 +1,5 @@
 """Withdraws a join at every point in time."""
 
-from __future__ import annotations
-
 from tests.sim.overlay.test_join import HostNameCase, WithdrawnCase, ready
 from twisted_p2p.core.broadcast.state_transfer import BaselinePhase
 from twisted_p2p.sim.invariants import settles

@@ -1,7 +1,5 @@
 """Long simulations of NAT traversal."""
 
-from __future__ import annotations
-
 import random
 
 import attrs

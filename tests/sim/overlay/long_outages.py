@@ -1,7 +1,5 @@
 """Long simulations of outages after which both sides have dropped each other from their directories."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

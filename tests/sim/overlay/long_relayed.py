@@ -1,7 +1,5 @@
 """Tests for relayed messages to peers behind NAT."""
 
-from __future__ import annotations
-
 import random
 from functools import partial
 

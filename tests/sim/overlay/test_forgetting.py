@@ -1,7 +1,5 @@
 """Tests that forgotten streams are not delivered again after restarts or long absences."""
 
-from __future__ import annotations
-
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 

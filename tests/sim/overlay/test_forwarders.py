@@ -1,7 +1,5 @@
 """Tests for peers that are reached at another address than the one that they advertise."""
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import permutations
 

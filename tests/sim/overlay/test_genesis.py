@@ -1,7 +1,5 @@
 """Tests for peers that may each create the network, and broadcast before they have met."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from twisted.trial.unittest import SynchronousTestCase

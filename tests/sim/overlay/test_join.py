@@ -1,7 +1,5 @@
 """Tests for unusual and failing joins."""
 
-from __future__ import annotations
-
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.core.actions import Kind

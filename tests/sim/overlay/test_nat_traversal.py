@@ -1,7 +1,5 @@
 """Tests for NAT traversal in virtual time, including dishonest and older relays and NATed peers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from twisted.trial.unittest import SynchronousTestCase

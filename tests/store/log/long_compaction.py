@@ -1,7 +1,5 @@
 """The tests of `test_compaction.py` that take too long for the unit suite."""
 
-from __future__ import annotations
-
 import attrs
 
 from tests.store.log.entries import A, B, filled, seqs

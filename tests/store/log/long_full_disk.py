@@ -1,7 +1,5 @@
 """The tests of `test_full_disk.py` that take too long for the unit suite."""
 
-from __future__ import annotations
-
 import shutil
 
 from tests.store.disk import Disk

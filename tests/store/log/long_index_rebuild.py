@@ -1,7 +1,5 @@
 """The tests of `test_index_rebuild.py` that take too long for the unit suite."""
 
-from __future__ import annotations
-
 from tests.store.log.entries import A, B, seqs
 from tests.store.log.test_index_rebuild import DamageCase, DamagedIndexCase, DamagedOlderFormatCase
 from twisted_p2p.errors import LogDamaged

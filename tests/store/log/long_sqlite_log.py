@@ -1,7 +1,5 @@
 """The tests of `test_sqlite_log.py` that take too long for the unit suite."""
 
-from __future__ import annotations
-
 import attrs
 
 from tests.store.log.entries import NO_BYTE_LIMIT, A, B, filled, seqs

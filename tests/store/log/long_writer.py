@@ -1,7 +1,5 @@
 """The tests of `test_writer.py` that take too long for the unit suite."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import attrs

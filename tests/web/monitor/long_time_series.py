@@ -1,7 +1,5 @@
 """Simulates an hour of samples for the charts."""
 
-from __future__ import annotations
-
 from tests.web.monitor.test_time_series import ChartSeriesCase
 from twisted_p2p.web.monitor.time_series import MAX_SAMPLES
 

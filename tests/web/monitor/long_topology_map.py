@@ -1,7 +1,5 @@
 """The tests of `test_topology_map.py` that take too long for the unit suite."""
 
-from __future__ import annotations
-
 from twisted.internet.defer import CancelledError
 
 from tests.web.monitor.test_topology_map import TopologyMapCase

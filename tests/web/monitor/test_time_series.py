@@ -1,7 +1,5 @@
 """Tests for the time series of the last hour."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

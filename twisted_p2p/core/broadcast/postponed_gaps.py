@@ -5,8 +5,6 @@ meanwhile, and causes no requests. The table is stored in the log, because the n
 bundles may be gone, or may have forgotten the stream, by the time that the gap is due.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from math import inf
 

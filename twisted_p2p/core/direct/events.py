@@ -1,7 +1,5 @@
 """The upward interface of `core.direct`."""
 
-from __future__ import annotations
-
 from collections.abc import Container
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """The upward interface of `core.directory`."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from twisted_p2p.core.wire import Claim, Record

@@ -1,7 +1,5 @@
 """Rate-limits each peer's changes to the directory, because every change is flooded to all peers."""
 
-from __future__ import annotations
-
 from twisted_p2p.core.token_buckets import TokenBuckets
 from twisted_p2p.core.turn_context import TurnContext
 from twisted_p2p.core.wire import Claim, Record

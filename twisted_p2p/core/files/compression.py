@@ -3,8 +3,6 @@
 A chunk that is shorter than its content is one Zstandard frame (RFC 8878). Any other chunk is the content itself.
 """
 
-from __future__ import annotations
-
 import attrs
 
 from twisted_p2p.core.files.pipeline import RECORD_BYTES

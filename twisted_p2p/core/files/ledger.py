@@ -1,7 +1,5 @@
 """Records the first copy of each piece that a holder uploads, so that a scarce uplink sends everything once first."""
 
-from __future__ import annotations
-
 from math import inf
 
 import attrs

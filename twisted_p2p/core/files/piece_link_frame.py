@@ -1,7 +1,5 @@
 """The frame that turns a link into a dedicated link for file pieces."""
 
-from __future__ import annotations
-
 from msgspec import UNSET, Struct, UnsetType
 
 

@@ -1,7 +1,5 @@
 """The permission bits that a copy of a private file or directory must not have."""
 
-from __future__ import annotations
-
 import stat
 from typing import Literal
 

@@ -8,8 +8,6 @@ Slow downlinks look like a slow uplink. As in BBR (Cardwell et al., ACM Queue 20
 starts more pieces for one round, and repeats that while the total rate grows.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from itertools import islice

@@ -5,8 +5,6 @@ names the line in which it begins. Only the blocks that are not found are split 
 The checksums are only hints: the manifest's piece hashes verify the result.
 """
 
-from __future__ import annotations
-
 import io
 import struct
 from collections.abc import Callable, Generator, Iterable

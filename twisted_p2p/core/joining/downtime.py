@@ -11,8 +11,6 @@ uses the one furthest ahead, because peers reject a clock that is far ahead but 
 downtime is measured from both dates, and the shorter result counts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import attrs

@@ -25,8 +25,6 @@ A returning peer also links to the elders, one after the other, while no neighbo
 missed. The usual search compares digests, and so cannot find the holder of a stream that has left them.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Container, Iterable, Iterator, Sequence
 from heapq import nsmallest

@@ -1,7 +1,5 @@
 """Tracks whether a peer has no network, is alone or has joined, and drives joining, merging and withdrawal."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from twisted_p2p.core.actions import Changed, Kind, ReplaceCore

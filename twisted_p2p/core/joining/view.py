@@ -1,7 +1,5 @@
 """A read-only view of how far a core has come in joining or rejoining its network, for the layers above the core."""
 
-from __future__ import annotations
-
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.links.link_state import Address, Link, LinkPurpose
 from twisted_p2p.core.overlay.private_names import hash_of

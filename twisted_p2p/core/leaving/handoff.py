@@ -15,8 +15,6 @@ A peer with a data directory stays in the state `NOT_STARTED`, and needs only on
 In `CHECKING`, it waits for at most `leave_timeout`. In `COMPLETE`, it announces its departure.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from functools import partial
 from math import inf

@@ -38,8 +38,6 @@ If all members that a peer can dial are stopping or down, it cannot tell a resta
 reports messages that another stopping peer has confirmed only if a member with a data directory may lack them.
 """
 
-from __future__ import annotations
-
 from math import inf
 
 import attrs

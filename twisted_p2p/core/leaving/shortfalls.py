@@ -4,8 +4,6 @@ The last peer to leave may never have been a neighbour of a restarting server. T
 server will miss. They cause no wait.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 import attrs

@@ -5,8 +5,6 @@ minutes old. It also asks its former neighbours again, but only while it has few
 requests than the number of neighbours that it seeks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from enum import Enum, auto
 from functools import partial

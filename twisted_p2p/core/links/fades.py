@@ -7,8 +7,6 @@ extends the handshake timeout by three times the duration of its dial, if that e
 trip also counts for a peer's advertised private address, so that a busy peer in a LAN does not seem distant.
 """
 
-from __future__ import annotations
-
 import attrs
 
 from twisted_p2p.core.bounded_dict import put_bounded

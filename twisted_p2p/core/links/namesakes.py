@@ -4,8 +4,6 @@ Any peer can advertise a group's name, so members dial peers that they know noth
 first, before the listener has proven anything.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from twisted_p2p.core.directory.membership import Membership

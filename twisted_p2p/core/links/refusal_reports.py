@@ -1,7 +1,5 @@
 """Selects the text that the local log shows when either end of a link refuses admission."""
 
-from __future__ import annotations
-
 from twisted_p2p.core.actions import Reason, RefusalReason
 from twisted_p2p.core.memberlist.admission_rules import FINAL_DENIALS, Denial
 

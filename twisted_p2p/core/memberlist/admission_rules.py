@@ -1,7 +1,5 @@
 """Decides from the entries of a member list whether a peer is admitted, and names the cause if it is not."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """The kinds of entries on a member list, and the order that decides between two entries for one key."""
 
-from __future__ import annotations
-
 from twisted_p2p.core.wire import ListEntry
 
 MEMBER = "member"

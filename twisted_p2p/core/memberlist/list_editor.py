@@ -1,7 +1,5 @@
 """Prepares and signs the next version of the member list, on a peer that has the founder's key."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from hashlib import sha256
 

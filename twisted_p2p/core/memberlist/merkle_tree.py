@@ -4,8 +4,6 @@ The two children of a node are sorted before they are hashed, so a proof needs n
 inner nodes have different prefixes, as in RFC 6962, section 2.1.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from functools import reduce
 from hashlib import sha256

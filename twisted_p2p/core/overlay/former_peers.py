@@ -15,8 +15,6 @@ neighbour.
 Groups keep no former peers, because they find their members through the main network.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from heapq import nlargest
 from math import isfinite

@@ -4,8 +4,6 @@ After a change of address, a peer behind NAT is unreachable until it has a new l
 backoffs can delay that for minutes. A silent link closes only once its replacement works, so a slow line loses nothing.
 """
 
-from __future__ import annotations
-
 from math import inf
 
 import attrs

@@ -4,8 +4,6 @@ The set only grows, and a full one keeps its entries. A peer therefore forwards 
 the others out. Any member can add one, so the set only prevents accidents: a user can override it.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Mapping
 

@@ -5,8 +5,6 @@ to it. A peer that has joined through that address therefore keeps dialling it t
 the advertised address succeeds, because a seed address may also be that of a load balancer, and lead to any peer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import attrs

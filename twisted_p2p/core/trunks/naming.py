@@ -1,7 +1,5 @@
 """The names of groups, the tags that advertise them, and the addresses of their members."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import re

@@ -1,7 +1,5 @@
 """The data that a tunnel connection has sent, and may have to send again on another trunk."""
 
-from __future__ import annotations
-
 from collections import deque
 
 _SMALL_CHUNK = 2**10

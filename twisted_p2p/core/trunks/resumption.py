@@ -8,8 +8,6 @@ path every two minutes. Behind symmetric NAT, the first connection takes two sec
 hole.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """The tunnel connections of one peer: their shared limits, and the ids by which another trunk refers to them."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable
 from itertools import takewhile

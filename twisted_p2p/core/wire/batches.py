@@ -1,7 +1,5 @@
 """Packs encoded messages into the batches that a bundle carries."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 BATCH_OVERHEAD = 120

@@ -1,7 +1,5 @@
 """The frames and signed values of the member list. See docs/internals/protocol/member-list.md."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from msgspec import Meta, Struct

@@ -1,7 +1,5 @@
 """Measures how deeply a line is nested, so that all decoders agree on which lines are too deep."""
 
-from __future__ import annotations
-
 from itertools import accumulate
 
 FRAME_DEPTH, BUNDLE_DEPTH = 500, 1_500

@@ -1,7 +1,5 @@
 """The end of a piece link that requests parts of files."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from math import inf

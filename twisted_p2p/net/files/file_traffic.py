@@ -1,7 +1,5 @@
 """Limits a peer's upload of file data, and measures the file data that it exchanges with each other peer."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Piece links: dedicated connections on which a downloader requests file pieces and an uploader streams them."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """What both ends of a piece link share: the frames, the limits, and the parsing of lines."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NamedTuple
 

@@ -4,8 +4,6 @@ Four base64 characters without padding and three bytes determine each other. The
 part of the byte stream, and needs no knowledge of frames: signatures and logs see only the restored text.
 """
 
-from __future__ import annotations
-
 import binascii
 import struct
 

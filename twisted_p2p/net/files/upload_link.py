@@ -1,7 +1,5 @@
 """The end of a piece link that reads parts of files from disk, and streams them."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Any

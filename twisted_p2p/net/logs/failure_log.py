@@ -1,7 +1,5 @@
 """Rate-limits the log lines about repeated failures: the first few are logged at once, then one per hour."""
 
-from __future__ import annotations
-
 import attrs
 from twisted.logger import Logger
 

@@ -1,7 +1,5 @@
 """Rate-limits the log lines that remote peers can trigger, so that they cannot fill the disk."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable, Hashable

@@ -1,7 +1,5 @@
 """A bounded queue of log writes, so that a paused terminal or a full pipe cannot block a reactor."""
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import threading

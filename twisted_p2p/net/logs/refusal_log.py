@@ -1,7 +1,5 @@
 """Logs, with a rate limit, the links that either end has refused to admit, and the refused polls."""
 
-from __future__ import annotations
-
 from twisted_p2p.core.actions import AdmissionRefused, RefusalReason
 from twisted_p2p.core.bounded_dict import put_bounded
 from twisted_p2p.core.invitation import GROUP_NETWORK_PREFIX

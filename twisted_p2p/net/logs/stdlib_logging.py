@@ -1,7 +1,5 @@
 """Forwards this package's log events to Python's `logging`, unless the program has set up Twisted's logging."""
 
-from __future__ import annotations
-
 import functools
 import logging
 import sys

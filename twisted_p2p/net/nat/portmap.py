@@ -9,8 +9,6 @@ again. To leave a substitute port, the mapper deletes the mapping, asks for the 
 substitute again if it gets a third port. It does so at most once per renewal, and at once after a restart.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import struct

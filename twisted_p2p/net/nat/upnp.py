@@ -3,8 +3,6 @@
 The discovery of miniupnpc is not used, because it fetches and parses a description from every device that responds.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib.util
 import json

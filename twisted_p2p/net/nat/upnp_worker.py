@@ -21,8 +21,6 @@ The library needs these workarounds:
 - Its `AddAnyPortMapping`, from IGD 2, takes no lease, so `AddPortMapping` is used with both versions.
 """
 
-from __future__ import annotations
-
 import contextlib
 import faulthandler
 import ipaddress

@@ -6,8 +6,6 @@ without a member list is open to its main network, so it has "main:" followed by
 1.4.0 has stored "public" for every such group, which therefore does not show that the history is public.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Set operations on ranges of bundles within streams."""
 
-from __future__ import annotations
-
 import math
 from bisect import bisect
 from collections import deque

@@ -1,7 +1,5 @@
 """Converts the signed line of a bundle to rows that users can query."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import msgspec

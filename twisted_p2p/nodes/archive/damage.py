@@ -1,7 +1,5 @@
 """Names the damaged rows of an archive. Readers verify every bundle anyway, so an archive checks only their reports."""
 
-from __future__ import annotations
-
 import attrs
 from twisted.logger import Logger
 

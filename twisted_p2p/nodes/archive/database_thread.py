@@ -1,7 +1,5 @@
 """Runs blocking database calls sequentially in a worker thread, so that the reactor never blocks."""
 
-from __future__ import annotations
-
 import queue
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Records the nicknames and metadata of peers in the archive, where they remain after the peers have left."""
 
-from __future__ import annotations
-
 import attrs
 from twisted.internet.defer import Deferred
 from twisted.internet.task import LoopingCall

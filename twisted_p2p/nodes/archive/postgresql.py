@@ -1,7 +1,5 @@
 """Parses a PostgreSQL URL without disclosing its password, and opens connections to it."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

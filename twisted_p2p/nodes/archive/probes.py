@@ -1,7 +1,5 @@
 """Finds out in the background whether a skipped archive responds, so that a broken one never stalls a reader again."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any
 

@@ -3,8 +3,6 @@
 The view is part of a released migration, so changing it requires a new step in the schema.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 _VIEW = """

@@ -1,7 +1,5 @@
 """Finds the field in which a restored record differs from the record that is being sent, or is corrupted."""
 
-from __future__ import annotations
-
 import base64
 import collections
 import contextlib

@@ -1,7 +1,5 @@
 """Reads type hints: resolves aliases and the defaults of type parameters, and lists the parts of a type."""
 
-from __future__ import annotations
-
 import dataclasses
 import types
 import typing

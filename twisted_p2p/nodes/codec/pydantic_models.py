@@ -9,8 +9,6 @@ and so are the rows of a SQLModel table. A bytes field with its own serializer, 
 or defines `__init__`, keep their own format.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Collection
 from typing import Any

@@ -1,7 +1,5 @@
 """Delivers the changes of a dictionary to application callbacks."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, NamedTuple

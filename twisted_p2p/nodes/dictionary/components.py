@@ -1,7 +1,5 @@
 """Holds the components of one dictionary that a node has loaded into memory."""
 
-from __future__ import annotations
-
 import contextlib
 from bisect import bisect_right
 from collections.abc import Callable, Generator

@@ -1,7 +1,5 @@
 """The state of a dictionary: a last-writer-wins map with tombstones, and the hashes that anti-entropy compares."""
 
-from __future__ import annotations
-
 import sys
 import threading
 import zlib

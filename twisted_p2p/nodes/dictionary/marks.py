@@ -1,7 +1,5 @@
 """Marks: 12-byte summaries of writes, with which a peer checks whether a copy has them without knowing their values."""
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections.abc import Iterable

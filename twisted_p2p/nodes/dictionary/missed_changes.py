@@ -1,7 +1,5 @@
 """Remembers which keys have changed since the peer's start, until a dictionary gets its first `on_change` callback."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Collection, Iterable
 

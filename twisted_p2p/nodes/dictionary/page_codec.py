@@ -1,7 +1,5 @@
 """Encodes and decodes the pages of entries that peers exchange."""
 
-from __future__ import annotations
-
 import base64
 import re
 import sys

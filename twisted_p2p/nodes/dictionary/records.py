@@ -1,7 +1,5 @@
 """The keeper's record of each dictionary, ordered by use, with the total size of the stored ones."""
 
-from __future__ import annotations
-
 import contextlib
 from array import array
 from bisect import bisect_left

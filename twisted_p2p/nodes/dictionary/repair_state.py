@@ -1,7 +1,5 @@
 """Tracks which stored copies may differ from those of other members, and which have had a gap."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 CHECKED_PEERS = 8

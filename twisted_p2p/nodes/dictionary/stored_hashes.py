@@ -1,7 +1,5 @@
 """The hashes of the dictionaries in the store, which anti-entropy compares without loading their entries."""
 
-from __future__ import annotations
-
 import struct
 from array import array
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """A replica whose entries stay in the store, so that a copy can be served and repaired without loading it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from twisted_p2p.errors import DictionaryFull

@@ -1,7 +1,5 @@
 """Measures for how long a download has received no data, which the timeouts of files and folders limit."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 from typing import Any

@@ -1,7 +1,5 @@
 """Runs coroutines concurrently, so that none of them outlives the caller."""
 
-from __future__ import annotations
-
 from collections.abc import Coroutine, Sequence
 from typing import Any
 

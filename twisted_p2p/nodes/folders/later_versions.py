@@ -1,7 +1,5 @@
 """The later versions of a published folder that count for `who_has`, because a follower fetches only the newest one."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import attrs

@@ -6,8 +6,6 @@ effect at the next scan, even if other files are changing. One that is removed s
 A change is published once two scans agree. The second scan begins one to three seconds after the first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Set
 
 import attrs

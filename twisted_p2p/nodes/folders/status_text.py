@@ -1,7 +1,5 @@
 """Describes the status of shared, fetched and followed folders, for the `p2p` command and the log."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """The state of a group, as `groups` reports it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Literal
 

@@ -8,8 +8,6 @@ any length, and list the namesake's peers in `unreachable`. A peer that has met 
 in one, cannot use an invitation until that data is set aside. `replacement` does that for a public namesake.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import attrs

@@ -10,8 +10,6 @@ The two never share a node run or a data directory (see `namesakes`). The steps 
 A crash between two steps leaves every directory intact, and the invitation can be used again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Mapping
 from itertools import count
 from typing import Protocol

@@ -4,8 +4,6 @@ That happens behind a load balancer, where two clients share no relay that both 
 as requests, which take any path through the overlay. One request at a time in each direction keeps them in order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import count
 from typing import Literal

@@ -5,8 +5,6 @@ discovers peers on this machine or the LAN, or else creates the network. A genes
 uses `SeedSearch` instead.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any

@@ -6,8 +6,6 @@ the peer. The peer joins with the history that it has been offered, and warns if
 The same deadline ends the wait of a returning peer for its former peers, in a join without an address.
 """
 
-from __future__ import annotations
-
 from twisted.internet.defer import Deferred
 
 from twisted_p2p.core.joining.view import is_returning

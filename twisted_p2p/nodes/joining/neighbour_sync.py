@@ -1,7 +1,5 @@
 """Waits until a peer has joined and has all messages of its neighbours: the first step of a `Completion`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf
 

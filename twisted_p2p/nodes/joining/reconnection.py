@@ -4,6 +4,7 @@
 advertise the group there.
 """
 
+# Otherwise, creating a class would load the lazy imports in the annotations of its fields.
 from __future__ import annotations
 
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Connects a genesis with the peers at its seed addresses, which may be down, slow or behind a partition."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from math import inf

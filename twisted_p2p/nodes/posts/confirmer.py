@@ -4,8 +4,6 @@ The log records up to which entry that is done. After a crash, the later entries
 receipt in the log.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Sequence
 from itertools import batched

@@ -3,8 +3,6 @@
 An *envelope* is a bytes value on `POST_TOPIC`: its kind, the recipient's 32-byte id, and a secret box.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import lru_cache, partial
 from typing import Any

@@ -3,8 +3,6 @@
 A post counts as answered only on the evidence of a receipt. The table of open posts merely spares most searches.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Generator

@@ -1,7 +1,5 @@
 """Supplies the queue that a peer's callbacks share, or that of the console, from live deliveries or from the log."""
 
-from __future__ import annotations
-
 import itertools
 from collections import deque
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """The first step of a `Node`'s stop: running calls of subscriptions finish while the node can still send replies."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

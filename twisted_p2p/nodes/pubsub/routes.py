@@ -1,7 +1,5 @@
 """Finds the consumers of a topic."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 
 from twisted_p2p.nodes.topic_patterns import PatternIndex, TopicPatterns

@@ -1,7 +1,5 @@
 """Holds the first events of a run for the callbacks and subscriptions that the program has not added yet."""
 
-from __future__ import annotations
-
 import contextlib
 from collections import deque
 from collections.abc import Callable

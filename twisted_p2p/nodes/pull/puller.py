@@ -1,7 +1,5 @@
 """`Puller`: the one component of a node that requests data from other peers."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 from collections.abc import Awaitable, Callable, Iterable

@@ -1,7 +1,5 @@
 """The signal that tells the handler of a streamed reply that its stream is closed."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

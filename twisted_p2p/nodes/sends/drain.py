@@ -1,7 +1,5 @@
 """Makes a stop wait for the handlers of the direct messages that the inboxes owe."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

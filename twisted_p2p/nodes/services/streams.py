@@ -1,7 +1,5 @@
 """Service calls with a streamed reply (`ask_any_stream`): each attempt opens a stream, and the first page ends them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import attrs

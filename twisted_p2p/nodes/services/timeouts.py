@@ -1,7 +1,5 @@
 """The timeouts of many calls, with one reactor timer for all calls whose timeouts are equally long."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import Any
 

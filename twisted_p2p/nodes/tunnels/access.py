@@ -3,8 +3,6 @@
 A name stands for the members that have it at the moment, so it is looked up for each connection.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable
 

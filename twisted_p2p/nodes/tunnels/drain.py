@@ -5,8 +5,6 @@ A kernel delivers what a program has written before its exit, however long that 
 because an endless stream would otherwise prevent the stop.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 
 from twisted_p2p.core.trunks.trunk import Reset

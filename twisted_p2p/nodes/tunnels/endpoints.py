@@ -1,7 +1,5 @@
 """The Twisted endpoints of tunnels."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tunnels for programs that use sockets: a served TCP server or handler, a forwarded port, and one connection."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any

@@ -1,7 +1,5 @@
 """Makes the local TCP connections of tunnels, within the number of sockets that the process and its reactor allow."""
 
-from __future__ import annotations
-
 import errno
 import socket
 import sys

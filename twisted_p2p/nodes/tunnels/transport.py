@@ -1,7 +1,5 @@
 """The Twisted transport of a tunnel connection."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The console: broadcasts lines that are typed or piped in, and shows messages and receipts."""
 
-from __future__ import annotations
-
 import collections
 import os
 from collections.abc import Callable, Mapping

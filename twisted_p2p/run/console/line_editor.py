@@ -7,8 +7,6 @@ Without the editor, messages can interrupt the line that is being typed, cursor 
 line that exceeds the terminal's buffer (4,094 bytes on Linux) is rejected with a warning.
 """
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import codecs

@@ -1,7 +1,5 @@
 """Reads standard input in a thread."""
 
-from __future__ import annotations
-
 import collections
 import os
 import select

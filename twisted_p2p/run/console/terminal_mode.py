@@ -1,7 +1,5 @@
 """Switches a Unix terminal between its normal mode and the mode that a line editor needs."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 import sys

@@ -1,7 +1,5 @@
 """Reads the tables [[follow]] of a configuration file."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Collection

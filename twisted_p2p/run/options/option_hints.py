@@ -3,8 +3,6 @@
 In `--join --port 7`, getopt would take `--port` as the value of `--join`. It also makes no spelling suggestions.
 """
 
-from __future__ import annotations
-
 import difflib
 import re
 from collections.abc import Collection, Iterator, Sequence

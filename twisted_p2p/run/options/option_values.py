@@ -1,7 +1,5 @@
 """Parses and checks the values of the options of `p2p run`: sizes, rates, ages, addresses and paths."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The options of `p2p run`, `twistd -n p2p` and `twist p2p`. `twistd_service.py` builds a peer from them."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """The options with which a peer was started, in a form that is independent of the working directory."""
 
-from __future__ import annotations
-
 import json
 import os
 import tempfile

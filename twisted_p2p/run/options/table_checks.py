@@ -1,7 +1,5 @@
 """The checks that the tables of tunnels and of followed folders in a configuration file have in common."""
 
-from __future__ import annotations
-
 import os
 import unicodedata
 from collections.abc import Collection, Iterator

@@ -1,7 +1,5 @@
 """Reads the tables [serve.NAME] and [[forward]] of a configuration file."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Any
 

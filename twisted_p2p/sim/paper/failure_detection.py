@@ -4,8 +4,6 @@ They reproduce SWIM (Das, Gupta, Motivala, DSN 2002) and Lifeguard (Dadgar, Phil
 LAN settings. The papers' protocol period is `probe_interval`.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Plots the result tables. Requires matplotlib, which the `plots` extra installs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The experiments of Plumtree (Leitao, Pereira, Rodrigues; TR-07-14, SRDS 2007)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from twisted_p2p.sim.paper.network_model import (

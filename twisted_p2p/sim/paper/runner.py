@@ -1,7 +1,5 @@
 """Runs the experiments, and reports the results that miss their targets."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Sequence
 from math import log

@@ -1,7 +1,5 @@
 """Result tables, formatted as Markdown or JSON."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import attrs

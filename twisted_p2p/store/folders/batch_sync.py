@@ -1,7 +1,5 @@
 """Syncs many files or directories at a time."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -1,7 +1,5 @@
 """Persists how up to date each followed folder is, so that a restart does not hide a stale copy."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

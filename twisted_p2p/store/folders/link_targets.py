@@ -1,7 +1,5 @@
 """Follows the symbolic links of a folder, without the disk. `links` is the target of each link, by its path."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 

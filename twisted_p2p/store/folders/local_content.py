@@ -1,7 +1,5 @@
 """Finds the missing content of an update on the local disk: in the staging directory, or under another name."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

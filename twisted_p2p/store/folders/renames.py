@@ -15,8 +15,6 @@ published content is downloaded after all. It loses its old name after the links
   then shows under both, and becomes a conflict copy.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

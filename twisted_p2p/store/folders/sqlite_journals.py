@@ -5,8 +5,6 @@ transaction. SQLite finds both by name alone, and applies them to whichever data
 (https://sqlite.org/howtocorrupt.html, section 1.4).
 """
 
-from __future__ import annotations
-
 import os
 
 from twisted_p2p.store.folders.file_hashing import opened_file

@@ -1,7 +1,5 @@
 """Shortens a log's retention while its disk is nearly full, because a full disk would pause the peer."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Callable
 from math import inf

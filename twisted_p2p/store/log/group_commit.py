@@ -4,8 +4,6 @@ The first write after a pause is synced at once, and later ones every `SYNC_INTE
 ends that delay. The thread exists only while there are writes, so an idle peer makes no fsync.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -11,8 +11,6 @@ may have been overtaken by its original. Its messages may then have been sent al
 are those that a release without a spool has left in it, because they would follow the later messages of that run.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import itertools

@@ -1,7 +1,5 @@
 """PyInstaller support: declares the data files that a frozen program needs for the web page."""
 
-from __future__ import annotations
-
 
 def hook_folders() -> list[str]:
     """Return the hook directories. PyInstaller calls this through the entry point `pyinstaller40`."""

@@ -1,7 +1,5 @@
 """The state of a peer's consumers, for its status, its warnings and its metrics."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any
 

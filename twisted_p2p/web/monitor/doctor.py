@@ -1,7 +1,5 @@
 """Runs the health checks of `p2p doctor` and `GET /api/doctor`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from twisted_p2p.core.address_parsing import address_text
