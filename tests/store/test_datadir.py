@@ -349,8 +349,8 @@ class SyncTests(DataDirCase):
         self.assertEqual({*synced}, {root, root / "new", root / "new" / "data"})
 
     def test_files_of_a_copy_are_synced_but_not_those_of_the_application(self) -> None:
-        """The names are those of the storage page, so a new kind of file is not forgotten."""
-        page = (ROOT / "docs" / "internals" / "storage.md").read_text(encoding="utf-8")
+        """The names are those of the manual, so a new kind of file is not forgotten."""
+        page = (ROOT / "docs" / "reference" / "data-directory.md").read_text(encoding="utf-8")
         table = page.partition("| file | content |")[2].partition("\n\n")[0]
         names = {*re.findall(r"^\| `([^`]+)`", table, re.MULTILINE)} - {"lock", "control", "folders/", "groups/"}
         self.assertIn("founder.key", names)
