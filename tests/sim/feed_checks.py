@@ -16,5 +16,5 @@ def count_held(gap: Any, logs: Sequence[Any]) -> int:
 
 
 def is_needless(held: int, rate: float) -> bool:
-    """Return whether a gap covers more held bundles than "Catching up beside full logs" in delivery.md admits."""
+    """Return whether a gap covers more held bundles than the docstring of `twisted_p2p.sim.feeds` admits."""
     return held > 2 + EXPIRING_TIME * rate

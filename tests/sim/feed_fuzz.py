@@ -208,7 +208,7 @@ class Host:
         return not is_hidden or other.peer.peer in self.member.core.overlay.active
 
     def _has_just_passed(self, stream: tuple[str, int]) -> bool:
-        """delivery.md: "Another peer passes a gap in the same stream up to a second earlier"."""
+        """`twisted_p2p.sim.feeds`: a peer "has passed a gap in the same stream up to a second earlier"."""
         return stream in self.gap_at and self.gap_at[stream] >= self.run.world.now - 1
 
     def _on_gap(self, gap: Any) -> None:

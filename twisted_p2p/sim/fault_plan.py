@@ -147,7 +147,7 @@ class PlanRunner:
             peer.gaps = [gap for gap in peer.gaps if gap.origin not in hostile]
         self.world.run(2)
         # A forgotten genesis is ready at once, but for older streams it is guaranteed only what its first neighbour has
-        # (delivery.md, on merging networks). That neighbour may be another restarted peer, so let the two meet first.
+        # (delivery.md, "Earlier messages"). That neighbour may be another restarted peer, so let the two meet first.
         alone = [peer for peer in dead if peer.member_since is not None]
         self.world.run_until(lambda: all(peer.core.has_company for peer in alone), 60)
 

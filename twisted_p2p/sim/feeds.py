@@ -2,6 +2,23 @@
 
 Some faults end when the traffic does, because a full log then stops dropping bundles. Such a seed therefore checks
 its peers before it stops the feed.
+
+"Catching up beside full logs" in delivery.md bounds the time until a peer is live. These details complete it:
+
+- A reply that waits for another sender's gap can add another such period, if the logs drop the messages after it
+  meanwhile.
+- A sender whose only neighbour is catching up waits for it (`nodes.outbox`).
+- The bound needs logs that cover more time than the gap timeout. With shorter ones, peers that are behind can keep
+  displacing each other among the sender's neighbours, and get one gap after another.
+
+Full logs keep dropping messages during the catch-up, so the gap also includes:
+
+- what the logs drop while the peer searches for a holder, for the gap timeout;
+- a second or two of messages that were about to expire, because the peer requests a message that will still be there
+  when its request arrives;
+- expiring messages that only another peer has caught, if that peer has passed a gap in the same stream up to a second
+  earlier;
+- what the logs drop in a few more seconds, if a faulty neighbour offers earlier messages and does not send them.
 """
 
 from __future__ import annotations
