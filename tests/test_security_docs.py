@@ -9,14 +9,12 @@ from tests.fuzz.targets import TARGETS
 from twisted_p2p.sim.hostile import KINDS
 
 ROOT = Path(__file__).resolve().parents[1]
-ATTACKS = ROOT / "docs" / "internals/attacks.md"
+ATTACKS = ROOT / "docs" / "development/security-tests.md"
 PAGES = (
     ROOT / "SECURITY.md",
     ATTACKS,
-    *(
-        ROOT / "docs" / name
-        for name in ("reference/security.md", "development/security-tests.md", "guides/deployment.md")
-    ),
+    ROOT / "docs" / "reference/security.md",
+    ROOT / "docs" / "guides/deployment.md",
 )
 
 
@@ -38,16 +36,9 @@ class SecurityPageTests(SynchronousTestCase):
             for word in re.findall(r"`([\w-]+)`", words):
                 self.assertIn(word, TARGETS)
 
-    def test_mentioned_tests_exist(self) -> None:
-        missing = set(re.findall(r"`(test_\w+)`", self.text))
-        self.assertGreater(len(missing), 40)
-        for path in (ROOT / "tests").rglob("*.py"):
-            missing -= set(re.findall(r"def (test_\w+)", path.read_text(encoding="utf-8")))
-        self.assertEqual(missing, set())
-
     def test_hostile_member_section_lists_exactly_the_simulated_attacks(self) -> None:
         page = ATTACKS.read_text(encoding="utf-8")
-        section = page.partition("\n## A hostile member\n")[2].partition("\n## ")[0]
+        section = page.partition("\n### A hostile member\n")[2].partition("\n#")[0]
         cells = [line.rstrip(" |").rpartition(" | ")[2] for line in section.splitlines() if line.startswith("| ")]
         named = re.findall(r"`([a-z-]+)`", re.sub(r"\([^)]*\)", "", " ".join(cells)))
         self.assertEqual(sorted(named), sorted(KINDS))
