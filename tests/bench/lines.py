@@ -1,7 +1,7 @@
 """Measure broadcasts on limited lines, beside NATS with TLS and JetStream, in at most seven minutes.
 
     python -m tests.bench.lines [--parts load burst backlog] [--systems ours nats-limited nats-unlimited]
-                                [--rounds 3 --write docs] [--plot docs/reference/lines.svg]
+                                [--rounds 3 --write docs] [--plot docs/development/lines.svg]
 
 load      8 peers at 2 Mbit/s all send, at a load that rises in steps to twice the capacity of the lines.
 burst     6 peers at 1 Mbit/s all send at 40 % of the capacity, except for 15 seconds at 150 %.

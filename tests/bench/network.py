@@ -134,12 +134,16 @@ class Network:
         server = 0.0 if self._broker is None else memory(self._broker.process.pid)
         return (server + sum(memory(worker.process.pid) for worker in self.workers)) / len(self.workers)
 
-    def publish(self, plan: dict[int, int], size: int, burst: int, rate: float = 0.0, **more: Any) -> dict[str, Any]:
+    def publish(
+        self, plan: dict[int, int], size: int, burst: int, rate: float = 0.0, *, quiet: float = 0.0, **more: Any
+    ) -> dict[str, Any]:
         """Make each peer in `plan` publish its number of messages, and wait until all are delivered.
 
         Args:
             rate: Messages per second for each publisher, or 0 for as fast as backpressure allows. With a rate, the
                 publishers take turns.
+            quiet: Seconds before the first poll of the peers. At a low rate, the polls would cost them more CPU time
+                than the messages.
             more: `is_binary` sends bytes instead of text. With `window`, a peer awaits only one burst in that many.
 
         Returns:
@@ -154,6 +158,7 @@ class Network:
             self.workers[number].send(do="publish", count=count, size=size, burst=burst, rate=rate, **more)
             if rate and len(plan) > 1:
                 time.sleep(burst / rate / len(plan))
+        time.sleep(quiet)
         due = [total - plan.get(number, 0) for number in range(len(self.workers))]
         reports = wait(self.workers, due)
         after = self.usage()

@@ -206,17 +206,17 @@ def test_requests_beside_bulk_data_on_a_slow_path_are_answered_and_measured(tmp_
     """The benchmark fails if a message is lost. Its bulk messages are long enough for most requests to be inserted."""
     if why_not := available():
         pytest.skip(why_not)
-    page = Path(shutil.copy(DOCS / "reference/performance.md", tmp_path))
+    page = Path(shutil.copy(DOCS / "development/measurements.md", tmp_path))
     options = ["--cases", "request", "--seconds", "1", "--size", "250000", "--write", f"{page}:overtaking"]
     subprocess.run([sys.executable, "-m", "tests.bench.overtaking", *options], cwd=DOCS.parent, check=True, timeout=600)
     table = page.read_text().partition("<!-- overtaking: begin -->")[2].partition("<!-- overtaking: end -->")[0]
     assert table.count("| a ") == table.count("| a request in the main network |") == 1
 
 
-def test_benchmark_rewrites_its_table_in_the_performance_page(tmp_path: Path) -> None:
+def test_benchmark_rewrites_its_table_in_the_manual(tmp_path: Path) -> None:
     if why_not := available():
         pytest.skip(why_not)
-    page = Path(shutil.copy(DOCS / "reference/performance.md", tmp_path))
+    page = Path(shutil.copy(DOCS / "development/measurements.md", tmp_path))
     options = [
         "--cases",
         "member",

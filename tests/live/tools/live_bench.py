@@ -20,10 +20,10 @@ SMALL = ["--peers", "3", "--rounds", "1", "--messages", "600", "--steady", "1"]
 ANY_SPREAD = ["--max-spread", "inf"]
 
 
-def copy_page(tmp_path: Path) -> Path:
-    """Return a copy of the page that the benchmarks write to, in a new folder."""
+def copy_page(tmp_path: Path, name: str = "reference/performance.md") -> Path:
+    """Return a copy of a page that the benchmarks write to, in a new folder."""
     (tmp_path / "docs").mkdir()
-    return Path(shutil.copy(ROOT / "docs/reference/performance.md", tmp_path / "docs"))
+    return Path(shutil.copy(ROOT / "docs" / name, tmp_path / "docs"))
 
 
 def marked(page: Path, mark: str) -> str:
@@ -35,7 +35,7 @@ def marked(page: Path, mark: str) -> str:
 def test_tunnel_benchmark_writes_a_row_for_each_figure(tmp_path: Path) -> None:
     if why_not := netlab.available() or ("" if shutil.which("ssh") else "ssh is not installed"):
         pytest.skip(why_not)
-    page = copy_page(tmp_path)
+    page = copy_page(tmp_path, "development/measurements.md")
     command = [sys.executable, "-m", "tests.bench.tunnels", "--rounds", "1", "--seconds", "0.2", *ANY_SPREAD]
     done = subprocess.run(
         [*command, "--outage", "1", "--write", f"{page}:tunnels"], cwd=ROOT, capture_output=True, text=True, timeout=600
@@ -44,14 +44,21 @@ def test_tunnel_benchmark_writes_a_row_for_each_figure(tmp_path: Path) -> None:
     assert done.stdout.count("\n") == 13 and marked(page, "tunnels").lstrip().startswith(done.stdout)
 
 
-def test_benchmark_of_full_logs_writes_a_row_for_each_burst_size(tmp_path: Path) -> None:
+def test_benchmark_of_full_logs_writes_a_row_for_each_burst_size_and_rate(tmp_path: Path) -> None:
     page = copy_page(tmp_path)
     command = [sys.executable, "-m", "tests.bench.full_logs", "--peers", "3", "--rounds", "1", "--seconds", "1"]
+    command += ["--paced-seconds", "1"]
     command += ["--retention", "4000000", "--folder", str(tmp_path), "--write", f"{page}:full-logs", *ANY_SPREAD]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=600)
     assert done.returncode == 0, done.stderr
     rows = [line.split(" | ") for line in marked(page, "full-logs").splitlines() if line.startswith("|")]
-    assert [row[0] for row in rows[2:]] == ["| 100", "| 1"]
+    assert [row[0] for row in rows[2:]] == [
+        "| saturated, 100 per turn",
+        "| saturated, 1 per turn",
+        "| paced, one sender",
+        "| paced, one sender",
+    ]
+    assert [row[1] for row in rows[4:]] == ["40", "2"]
     assert "3 peers, logs of 4,000,000 bytes" in marked(page, "full-logs")
 
 
@@ -104,7 +111,7 @@ def test_headline_benchmark_rewrites_its_published_tables_and_prints_the_other(t
 
 @pytest.mark.skipif(not is_nats_installed(), reason=NOT_INSTALLED)
 def test_payload_benchmark_shows_that_bytes_take_their_own_size(tmp_path: Path) -> None:
-    page = copy_page(tmp_path)
+    page = copy_page(tmp_path, "development/measurements.md")
     command = [sys.executable, "-m", "tests.bench.payloads", "--peers", "2", "--rounds", "1", "--messages", "40"]
     command += ["--loads", "bytes, pipelining", "--write", str(page), *ANY_SPREAD]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=600)
