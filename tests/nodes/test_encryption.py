@@ -12,7 +12,7 @@ from twisted_p2p.store.identity import Ed25519Signer
 from twisted_p2p.testing import MemoryNetwork
 
 ANN, BOB, EVE = (Ed25519Signer.from_seed(bytes([number]) * 32) for number in (1, 2, 3))
-SPECIFICATION = Path(__file__).resolve().parents[2] / "docs/internals/protocol/core.md"
+SPECIFICATION = Path(__file__).resolve().parents[2] / "docs/internals/protocol/extensions.md"
 
 
 class EncryptionTests(SynchronousTestCase):

@@ -1,7 +1,7 @@
 """Discovers peers of the same network on the LAN with a multicast query.
 
 Queries and replies are authenticated with the network key. Other hosts on the same Wi-Fi therefore cannot misdirect a
-peer, and get no reply that reveals one. docs/internals/protocol/core.md specifies both messages.
+peer, and get no reply that reveals one. docs/internals/protocol/extensions.md specifies both messages.
 
 `GroupMemberships` keeps the socket's multicast memberships in line with the machine's interfaces.
 

@@ -1,7 +1,7 @@
 """Encrypts application data for one peer, with the identity keys of its sender and its recipient.
 
 Applications store the result, so the format is fixed: see "Encrypted application data" in
-docs/internals/protocol/core.md.
+docs/internals/protocol/extensions.md.
 """
 
 from __future__ import annotations

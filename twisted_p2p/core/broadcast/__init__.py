@@ -1,6 +1,7 @@
 """Reliable broadcast: Plumtree pushes bundles along a spanning tree, and anti-entropy finds the missing ones.
 
-"We" are the local peer, and a name in capitals, such as FLOOR, is a frame of docs/internals/protocol/core.md.
+"We" are the local peer, and a name in capitals, such as FLOOR, is a frame of docs/internals/protocol/core.md or
+extensions.md.
 
 Basics, which the glossary and docs/internals/names.md define for the whole project:
 

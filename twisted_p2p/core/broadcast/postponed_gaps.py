@@ -3,6 +3,23 @@
 A gap is final, so `broadcast.catchup` postpones it until the origin's retention has ended. The stream is not wanted
 meanwhile, and causes no requests. The table is stored in the log, because the neighbours that have reported the missing
 bundles may be gone, or may have forgotten the stream, by the time that the gap is due.
+
+If the directory has forgotten the origin, it departed `departed_keep` before the stream became idle. In a sample, an
+unknown origin counts as departed just now. We do not wait, or stop waiting, in these cases:
+
+- The origin is alive, or the member list shows that it was expelled.
+- A later bundle of the origin exists, or a bundle of another origin names a missing one.
+- The origin has left, and the tag of its run shows that it had no data directory. Records in a group have no such tag.
+- `max_wants` gaps are postponed already.
+
+While we wait, a neighbour that is ahead and has not yet sent a FLOOR for the stream starts one round, without a search.
+If the directory has changed and has live peers that are no neighbours, we search again, at most once per hour. The end
+of the wait is noticed within a minute, or at once if a bundle needs the stream. A last search follows. If no neighbour
+knows the stream any more and it has ended, the gap reaches to the stored end.
+
+A neighbour's report of a postponed gap is ignored for an unknown stream whose origin our directory lacks, if that
+origin departed before our first start or the tombstone may have been evicted. An origin gets at most `max_epochs` such
+gaps.
 """
 
 from __future__ import annotations

@@ -23,6 +23,9 @@ with `#FLOOR` before any of the history has arrived, the search for the dropped 
 
 A returning peer also links to the elders, one after the other, while no neighbour has an idle stream that it has
 missed. The usual search compares digests, and so cannot find the holder of a stream that has left them.
+
+No elder is asked if the neighbours' offers add up to the requested `count`, or if two neighbours have run for all of
+the requested `age`. A member's age is the lowest of its incarnation and its epochs.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Tracks whether a peer has no network, is alone or has joined, and drives joining, merging and withdrawal."""
+"""Tracks whether a peer has no network, is alone or has joined, and drives joining, merging and withdrawal.
+
+Unless the directory is a sample, a new peer sends its record to the genesis too, followed by a PING. It is ready once
+the initial sync is complete on one link, and the genesis has sent its PONG or its link has closed. A bundle, gap or
+request that arrives earlier ends the wait for the PONG, so that the application learns of the join first.
+"""
 
 from __future__ import annotations
 

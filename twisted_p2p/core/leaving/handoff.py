@@ -13,6 +13,10 @@ what a crashed neighbour lacks.
 A peer with a data directory stays in the state `NOT_STARTED`, and needs only one neighbour's PONG to leave. In
 `PENDING`, a peer waits until `give_up_reason` or the stall timer returns a `GiveUp`, and then reports `UnsentAtLeave`.
 In `CHECKING`, it waits for at most `leave_timeout`. In `COMPLETE`, it announces its departure.
+
+A neighbour's bundles, receipts and earlier comparisons count as evidence of its positions too. A neighbour that has
+started in the last two minutes, and later than this peer, does not confirm what another neighbour lacked when its link
+went live: it may have skipped those bundles.
 """
 
 from __future__ import annotations

@@ -36,6 +36,10 @@ crash that is detected before the stop causes no wait, and its warning does not 
 
 If all members that a peer can dial are stopping or down, it cannot tell a restart from the end of the network. It then
 reports messages that another stopping peer has confirmed only if a member with a data directory may lack them.
+
+A response needs no PONG if its link has carried at most 4 KiB of payload since the last one. Apart from the waits
+above, leaving takes at most `leave_timeout`. If no neighbour is left at the end, the links that have been silent for
+that long are aborted instead of being closed.
 """
 
 from __future__ import annotations

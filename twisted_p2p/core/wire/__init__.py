@@ -1,4 +1,4 @@
-"""The wire format: all frames, their encoding and their limits, as specified in docs/internals/protocol/core.md.
+"""The wire format: all frames, their encoding and their limits, as specified in docs/internals/protocol/.
 
 A frame is one JSON object on one line, and its `title` field gives its type. Unknown fields are ignored, and frames
 with an unknown title are counted and ignored. Any other invalid line closes the link.
