@@ -24,6 +24,7 @@ KEY, NETWORK, START = SigningKey.generate(), "p2p", int(time.time() * 1000)
 ME = KEY.verify_key.encode().hex()
 MORE = "p2p=13"  # the protocol level
 seen, positions = set(), {}  # the bundles that have arrived, and the first missing one of each stream
+requested = set()  # the bundles with which our requests have begun
 
 
 def sign(*parts):
@@ -112,12 +113,15 @@ def show(bundle, line):
 
 
 def pull(link, offers):
-    """Request the bundles that a neighbour has only announced, such as large ones."""
+    """Request the bundles that a neighbour has only announced, such as large ones, or the rest of a paused range."""
     for origin, epoch, end in offers:
         first = positions.get((origin, epoch), 1)
-        positions[origin, epoch] = max(first, end)
-        if missing := [seq for seq in range(first, end) if (origin, epoch, seq) not in seen]:
-            send(link, "#PULL", streams=[[origin, epoch, missing[0]]])
+        while (origin, epoch, first) in seen:
+            first += 1
+        positions[origin, epoch] = first
+        if first < end and (origin, epoch, first) not in requested:
+            requested.add((origin, epoch, first))
+            send(link, "#PULL", streams=[[origin, epoch, first]])
 
 
 host, _, port = sys.argv[1].rpartition(":")
@@ -139,6 +143,9 @@ try:
             positions.update({(origin, epoch): seq for origin, epoch, seq in frame["streams"]})
         elif title == "#FRONTIER":
             pull(link, frame["streams"])
+        elif title == "#FLOOR":  # the neighbour lacks what we have requested, so skip to what it has
+            positions[frame["origin"], frame["epoch"]] = max(frame["asked"], frame["first"])
+            pull(link, [(frame["origin"], frame["epoch"], frame["next"])])
         elif title == "#BROADCAST":
             show(frame, line)
         elif title == "#BYE":

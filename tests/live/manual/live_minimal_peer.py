@@ -5,6 +5,7 @@ import hmac
 import json
 import re
 import signal
+import socket
 import sys
 
 from nacl.signing import SigningKey
@@ -83,6 +84,37 @@ def test_minimal_peer_receives_large_messages_between_small_ones(peers: Peers) -
             sender.broadcast(f"number {number}")
             small.wait_output(base64.b64encode(value).decode())
             small.wait_output(f"number {number}")
+
+
+def test_minimal_peer_requests_the_rest_of_a_paused_range_and_skips_to_a_floor(peers: Peers) -> None:
+    """A scripted neighbour pauses its range after the first of four bundles, and has dropped the second by then."""
+    origin = Ed25519Signer(SigningKey.generate())
+
+    def bundle(seq: int) -> bytes:
+        body = json.dumps([{"id": f"{seq:064x}", "time": 0, "values": [f"number {seq}"]}]).encode()
+        sig = origin.sign(wire.bundle_bytes("p2p", origin.peer, 1, seq, body))
+        return wire.bundle_line(origin.peer, 1, seq, sig, body)
+
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        server.settimeout(30)
+        small = peers.process(sys.executable, MINIMAL_PEER, f"127.0.0.1:{server.getsockname()[1]}")
+        link = server.accept()[0]
+    link.settimeout(30)
+    with link, link.makefile("rb") as lines:
+
+        def request_after(*frames: bytes) -> int:
+            link.sendall(b"\n".join(frames) + b"\n")
+            frame = wire.decode(lines.readline().rstrip())
+            assert isinstance(frame, wire.Pull)
+            return frame.streams[0][2]
+
+        assert isinstance(wire.decode(lines.readline().rstrip()), wire.Hello)
+        end = [(origin.peer, 1, 5)]
+        assert request_after(wire.encode(wire.Frontier(end, pulled=True))) == 1
+        assert request_after(bundle(1), wire.encode(wire.Frontier(end, pulled=True, paused=True))) == 2
+        assert request_after(wire.encode(wire.Floor(origin.peer, 1, asked=2, first=3, next=5))) == 3
+        link.sendall(bundle(3) + b"\n" + bundle(4) + b"\n")
+        small.wait_for(lambda: numbers_in(small.stdout) == [1, 3, 4], "the three bundles")
 
 
 def numbers_in(output: str) -> list[int]:
