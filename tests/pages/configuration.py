@@ -12,7 +12,7 @@ from io import StringIO
 from itertools import groupby
 from typing import NamedTuple
 
-from tests.pages.markdown import link_to, table
+from tests.pages.markdown import table
 from twisted_p2p.core import config
 from twisted_p2p.core.config import LAN, METERED, TEST, WAN, WORKERS, Config
 from twisted_p2p.core.config_rules import NONZERO, RULES, Rule
@@ -38,15 +38,15 @@ each link, the shorter timeouts and intervals take effect.
 
 ## Common settings
 
-Most networks need no others; the internals list [all settings](../internals/settings.md). Durations are in seconds and
+Most networks need only these; another page lists [all settings](../internals/settings.md). Durations are in seconds and
 sizes in bytes.
 """
 COMMON = {
     "retention_age": "Keep messages for peers that are [offline for longer](guarantees.md#offline-peers).",
     "retention_bytes": "Give the log more or less space (`--retention`).",
     "retention_count": "Keep more bundles, if a longer `retention_age` would exceed this number.",
-    "keep_unsent": "With 0, let a sender drop its own old messages although no other peer has them.",
-    "kept_dictionary_bytes": "Store more, or none, of the dictionaries that are not opened on this peer.",
+    "keep_unsent": "Set it to 0 to let a sender drop its own old messages although no other peer has them.",
+    "kept_dictionary_bytes": "Give more space, or none, to the dictionaries that this peer has never opened.",
     "message_max": "Send larger messages, of up to 8 MiB.",
     "pieces_rate": "Limit the upload of files (`--upload-rate`), in bytes per second; 0 means unlimited.",
     "relay_rate": "Limit the traffic that a relay forwards (`--relay-rate`), in bytes per second.",
@@ -135,11 +135,7 @@ def bounds(rule: Rule) -> str:
 
 def configuration_page() -> str:
     """Return the page of the common settings as Markdown."""
-    sections = {name: one.section for one in settings() for name in one.names}
-    common = [
-        (link_to(sections[name], name, "../internals/settings.md"), common_default(name), why)
-        for name, why in COMMON.items()
-    ]
+    common = [(f"`{name}`", common_default(name), why) for name, why in COMMON.items()]
     return f"{INTRODUCTION}\n{table(('Name', 'Default', 'Purpose'), common)}"
 
 
