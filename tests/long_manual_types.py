@@ -93,7 +93,8 @@ async def with_twisted(node: Node) -> None:
 
 def examples() -> Iterator[tuple[str, str]]:
     """Yield a module name and the source of each example. Blank lines give it the line numbers of its page."""
-    for page in (ROOT / "README.md", *sorted(ROOT.glob("docs/guides/*.md")), *sorted(ROOT.glob("docs/recipes/*.md"))):
+    guides = sorted([*ROOT.glob("docs/guides/*.md"), *ROOT.glob("docs/recipes/*.md")])
+    for page in (ROOT / "README.md", *guides, ROOT / "docs/reference/processes.md"):
         text = page.read_text(encoding="utf-8")
         for found in re.finditer(r"(?ms)^```python\n(.*?)^```", text):
             line = text.count("\n", 0, found.start(1))

@@ -138,7 +138,8 @@ def test_web_example_streams_messages_and_broadcasts_with_a_receipt(peers: Peers
 
 def test_web_example_reloads_under_uvicorn_while_a_stream_is_open(peers: Peers) -> None:
     """The uvicorn options come from the docs."""
-    options = re.findall(r"`uvicorn --reload`, add `(.+?)`", (DOCS / "guides/python.md").read_text(encoding="utf-8"))[0]
+    page = (DOCS / "reference/processes.md").read_text(encoding="utf-8")
+    options = re.findall(r"`uvicorn --reload`, add `(.+?)`", page)[0]
     shutil.copy(EXAMPLES / "web.py", peers.folder)
     port = free_port()
     command = ["uvicorn", "web:app", "--port", str(port), "--reload", *options.split()]

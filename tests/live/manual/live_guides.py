@@ -132,13 +132,15 @@ def test_python_shop_prints_the_order_and_quotes_a_price_with_each_api(machine: 
     shop = inserted(shop, guide.step("on_direct"), "peer.join_network")
     buyer += textwrap.indent(guide.step("peer.ask"), "    ")
     serve(shop, buyer)
+    guide.skip_to("## asyncio API")
     serve(guide.step("AsyncNetwork"), buyer)
-    serve(guide.step("reactor.run"), buyer, guide.step("AsyncioSelectorReactor"), more="orders.us {'item': 'coffee'}\n")
+    buyer_in_a_loop = Guide("processes", "reference").step("AsyncioSelectorReactor")
+    serve(guide.step("reactor.run"), buyer, buyer_in_a_loop, more="orders.us {'item': 'coffee'}\n")
 
 
 def test_handler_of_a_node_under_asyncio_run_awaits_asyncio_in_a_task(machine: Machine) -> None:
-    guide = Guide("python")
-    guide.skip_to("### Using the asyncio reactor")
+    guide = Guide("processes", "reference")
+    guide.skip_to("## Using the asyncio reactor")
     program, registration = guide.step("AsyncioSelectorReactor"), guide.step("Deferred.fromFuture")
     handler = "from twisted.internet.defer import Deferred\nasync def quote(_): return await asyncio.sleep(0.01, 7)\n"
     call = "assert await node.ask_any(0, 'quotes').asFuture(loop) == 7"

@@ -30,8 +30,8 @@ class Guide:
     A test must take them in the page's order, so it fails if the page gains, loses or moves a step.
     """
 
-    def __init__(self, name: str) -> None:
-        self.text = (DOCS / "guides" / f"{name}.md").read_text(encoding="utf-8")
+    def __init__(self, name: str, folder: str = "guides") -> None:
+        self.text = (DOCS / folder / f"{name}.md").read_text(encoding="utf-8")
         self._position = 0
 
     def skip_to(self, text: str) -> None:
