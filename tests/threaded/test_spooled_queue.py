@@ -6,7 +6,7 @@ import json
 import shutil
 from pathlib import Path
 
-from tests.fakenode import THREAD_TIMEOUT, NetworkCase
+from tests.fakenode import THREAD_TIMEOUT, FakeNode, NetworkCase
 from tests.threaded.test_signal_stop import interrupt
 from twisted_p2p.errors import LogError
 from twisted_p2p.store.log import spool
@@ -19,7 +19,7 @@ class SpooledQueueTests(NetworkCase):
         self.folder = Path(self.mktemp())
         self.folder.mkdir()
         self.spool = self.open_spool(self.folder, [])
-        self.patch(broadcast_queue, "spool_of", lambda _: self.spool)
+        self.patch(FakeNode, "spool", self.spool)
         self.patch(broadcast_queue, "UNACCEPTED_MAX", 2)
         self.peer.start()
         self.node.accepts, self.queue, self.serials = False, self.node_thread.publishing, {}

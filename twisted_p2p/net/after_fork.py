@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 from twisted_p2p.system import machine
+lazy from twisted_p2p.net.reactor_interface import IPeerReactor
 
 FORKED_CHILD_ERROR = (
     "This peer runs in the parent process and cannot be used in a forked child. Start a new peer after the fork."
@@ -26,7 +27,7 @@ def register_fork_hook[T](owner: T, hook: Callable[[T], object]) -> None:
     _fork_hooks[owner] = hook
 
 
-def stays_with_parent(reactor: Any) -> bool:
+def stays_with_parent(reactor: IPeerReactor) -> bool:
     """Return whether a reactor stays with the parent process. Call this in the child.
 
     A daemon forks before its reactor runs, so its reactor continues in the child.

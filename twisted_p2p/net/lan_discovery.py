@@ -29,6 +29,7 @@ from twisted_p2p.core.address_parsing import PORT
 from twisted_p2p.core.ip_ranges import is_public
 from twisted_p2p.core.token_buckets import TokenBuckets
 from twisted_p2p.net.own_address import DISCOVERY_GROUP
+lazy from twisted_p2p.net.reactor_interface import IPeerReactor
 
 _HARMLESS_JOIN_ERRORS = (errno.EADDRINUSE, errno.EADDRNOTAVAIL, errno.ENODEV)
 """Errors of a join which mean that the socket is already a member on that interface, or that the address is gone."""
@@ -253,7 +254,7 @@ class LanDiscovery:
         port: The peer's TCP listen port; None if it only sends queries, and answers none.
     """
 
-    def __init__(self, reactor: Any, keys: Callable[[], Sequence[bytes]], port: int | None) -> None:
+    def __init__(self, reactor: IPeerReactor, keys: Callable[[], Sequence[bytes]], port: int | None) -> None:
         self._reactor, self._keys, self._port = reactor, keys, port
         self._hosts: Sequence[str] = ()
         self._client = _DiscoveryClient(keys)

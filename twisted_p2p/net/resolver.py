@@ -10,6 +10,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from twisted_p2p.system.threads import new_thread
+lazy from twisted_p2p.net.reactor_interface import IPeerReactor
 
 MAX_CONCURRENT_LOOKUPS = 8
 """The maximum number of concurrent lookups. Further lookups are queued."""
@@ -43,7 +44,7 @@ class Resolver:
 
     def __init__(
         self,
-        reactor: Any,
+        reactor: IPeerReactor,
         look_up: Callable[[str], list[str]] = addresses_of,
         start: Callable[[Callable[[], None]], object] | None = None,
     ) -> None:

@@ -6,6 +6,7 @@ from typing import Any
 
 import attrs
 from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
 
 from twisted_p2p.core.direct.request_server import HANDED_BACK
 from twisted_p2p.nodes.direct_messaging import Direct, terms_of
@@ -32,7 +33,7 @@ class SlotQueue[T]:
     The caller may then try an idle worker. If it returns instead, the age in its terms restores its place.
     """
 
-    def __init__(self, clock: Any) -> None:
+    def __init__(self, clock: IReactorTime) -> None:
         self._clock = clock
         self._order: list[_QueueEntry[T]] = []
         self._entries: dict[T, _QueueEntry[T]] = {}

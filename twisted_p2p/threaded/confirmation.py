@@ -1,9 +1,9 @@
 """Decides when to confirm a direct message that waits for a handler thread or an event loop."""
 
 import threading
-from typing import Any
 
 from twisted_p2p.nodes.direct_messaging import PendingDelivery
+lazy from twisted_p2p.net.reactor_interface import IPeerReactor
 
 START_TIMEOUT = 0.05
 """Seconds for which a confirmation waits for the handler to start. A free thread or loop needs far less."""
@@ -19,7 +19,7 @@ class Confirmation:
         is_owed: whether a stop waits for the message: it is confirmed and queued, or has started during the stop.
     """
 
-    def __init__(self, reactor: Any, delivery: PendingDelivery) -> None:
+    def __init__(self, reactor: IPeerReactor, delivery: PendingDelivery) -> None:
         """Start the timeout. Called in the reactor thread; unless noted, the methods may be called in any thread."""
         self._reactor, self._delivery = reactor, delivery
         self._lock = threading.Lock()

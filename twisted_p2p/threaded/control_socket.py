@@ -2,7 +2,6 @@
 
 import contextlib
 from collections.abc import Callable
-from typing import Any
 
 from twisted_p2p.core.invitation import GROUP_NETWORK_PREFIX
 from twisted_p2p.store.datadir import folder_name
@@ -10,9 +9,10 @@ from twisted_p2p.web.admin import AdminHandlers
 from twisted_p2p.web.control_socket import ControlSocket
 from twisted_p2p.web.monitor.overview import NodeOverview
 from twisted_p2p.web.running_peers import programs_folder
+lazy from twisted_p2p.net.reactor_interface import IPeerReactor
 
 
-def open_control_socket(overview: NodeOverview, reactor: Any, end: Callable[[], object]) -> ControlSocket:
+def open_control_socket(overview: NodeOverview, reactor: IPeerReactor, end: Callable[[], object]) -> ControlSocket:
     """Open the control socket of a started node. Must be called in the reactor thread.
 
     Args:

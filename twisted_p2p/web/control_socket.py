@@ -32,6 +32,7 @@ from twisted_p2p.web.running_peers import (
     supports_socket,
 )
 from twisted_p2p.web.server import QuietSite
+lazy from twisted_p2p.net.reactor_interface import IPeerReactor
 
 _MAX_ENTRY_SUFFIX = 100
 
@@ -50,7 +51,7 @@ class ControlSocket:
 
     log = Logger()
 
-    def __init__(self, reactor: Any, owner: AdminHandlers, running: Path | None = None) -> None:
+    def __init__(self, reactor: IPeerReactor, owner: AdminHandlers, running: Path | None = None) -> None:
         self._reactor, self._owner, self._data_dir = reactor, owner, owner.overview.data_dir
         self._root = make_root(owner.overview, owner)
         self._running = running
@@ -81,7 +82,8 @@ class ControlSocket:
         if supports_socket(folder):
             address = self._open.enter_context(socket_address(folder))
             try:
-                return self._reactor.listenUNIX(address, QuietSite(self._root, self._reactor, body_max), mode=0o600)
+                factory: Any = QuietSite(self._root, self._reactor, body_max)  # `listenUNIX` accepts no Site's type
+                return self._reactor.listenUNIX(address, factory, mode=0o600)
             except CannotListenError:
                 # The file system does not support sockets. FUSE exFAT leaves a regular file behind.
                 (folder / SOCKET).unlink(missing_ok=True)
@@ -93,7 +95,7 @@ class ControlSocket:
         # Any local user can connect to a TCP port, so require a token, which is stored in the port file.
         token = secrets.token_urlsafe(24)
         site = QuietSite(GuardedResource(self._root, HttpGuard(token)), self._reactor, body_max)
-        port = self._reactor.listenTCP(0, limit_connections(site, self._reactor), interface=HOST)
+        port: Any = self._reactor.listenTCP(0, limit_connections(site, self._reactor), interface=HOST)
         try:
             self._open.enter_context(publish_port_file(folder, port.getHost().port, token))
         except OSError:

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IDelayedCall, IPushProducer
+from twisted.internet.interfaces import IDelayedCall, IPushProducer, IReactorTime
 from twisted.web.server import Request
 from zope.interface import implementer
 
@@ -67,7 +67,7 @@ class EventWriter(ResponseFlowControl):
         is_closed: whether the stream has ended or the client has disconnected. Further writes are discarded.
     """
 
-    def __init__(self, clock: Any, request: Request) -> None:
+    def __init__(self, clock: IReactorTime, request: Request) -> None:
         super().__init__()
         self._clock, self._request = clock, request
         self._keepalive_call: IDelayedCall | None = None

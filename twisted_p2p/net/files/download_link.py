@@ -7,6 +7,7 @@ from typing import Any
 
 import msgspec
 from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
 
 from twisted_p2p.core.files.compression import MIN_COMPRESSED_SIZE, ChunkDecoder, LineGauge
 from twisted_p2p.core.files.pipeline import Pipeline
@@ -68,7 +69,7 @@ class DownloadLink(PieceLink):
         self,
         peer: str,
         transport: Any,
-        clock: Any,
+        clock: IReactorTime,
         waits_for_ready: bool = False,
         meter: TrafficMeter | None = None,
         relay: str = "",

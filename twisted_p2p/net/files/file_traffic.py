@@ -2,11 +2,10 @@
 
 import math
 from collections.abc import Callable
-from typing import Any
 
 import attrs
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IDelayedCall
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from twisted_p2p.core.bounded_dict import put_bounded
 
@@ -42,7 +41,7 @@ class UploadLimit:
         rate: Bytes per second; 0 means unlimited. Change it with `set_rate`.
     """
 
-    clock: Any
+    clock: IReactorTime
     rate: int = 0
     _paid_at: float = -math.inf
     """The time at which all bytes that were charged so far are paid for."""
@@ -123,7 +122,7 @@ class MeasuredFlow:
 class TrafficMeter:
     """Measures the file data that was sent to, and received from, each peer."""
 
-    clock: Any
+    clock: IReactorTime
     sent: dict[str, MeasuredFlow] = attrs.field(factory=dict)
     received: dict[str, MeasuredFlow] = attrs.field(factory=dict)
     uploads: dict[tuple[str, str], MeasuredFlow] = attrs.field(factory=dict)

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from typing import Any
 
 from twisted.internet.defer import Deferred, fail
+from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
 from twisted_p2p.core.actions import HandOver
@@ -38,7 +39,9 @@ class PieceLinks:
         rate: The total upload limit in bytes per second; 0 means unlimited.
     """
 
-    def __init__(self, run: Callable[[Callable[[PeerCore, float], Any]], None], clock: Any, rate: int = 0) -> None:
+    def __init__(
+        self, run: Callable[[Callable[[PeerCore, float], Any]], None], clock: IReactorTime, rate: int = 0
+    ) -> None:
         self.limit, self.meter = UploadLimit(clock, rate), TrafficMeter(clock)
         self._find: FindPartFunction = lambda file, part: None
         self._compress: CompressFunction | None = None

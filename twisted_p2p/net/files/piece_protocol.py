@@ -5,7 +5,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IDelayedCall
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from twisted_p2p.core.files.manifest import MAX_PIECE_COUNT
 from twisted_p2p.core.files.piece_link_frame import Pieces
@@ -139,7 +139,7 @@ class PieceLink:
         meter: Counts the file data.
     """
 
-    def __init__(self, peer: str, transport: Any, clock: Any, meter: TrafficMeter | None) -> None:
+    def __init__(self, peer: str, transport: Any, clock: IReactorTime, meter: TrafficMeter | None) -> None:
         self.peer = peer
         self.has_ended = False
         self._transport = transport

@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 from OpenSSL import SSL
 from twisted.internet.defer import CancelledError, Deferred
-from twisted.internet.interfaces import IDelayedCall
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from twisted_p2p.core.files.compression import CHUNK_SIZE, with_length
 from twisted_p2p.core.files.ledger import FirstCopy, UploadLedger
@@ -69,7 +69,7 @@ class UploadLink(PieceLink):
         self,
         peer: str,
         transport: Any,
-        clock: Any,
+        clock: IReactorTime,
         find: FindPartFunction,
         rate_limiter: UploadLimit | None = None,
         report_unused: Callable[[bool], object] | None = None,

@@ -27,6 +27,7 @@ from twisted_p2p.core.ip_ranges import is_public
 from twisted_p2p.net.own_address import source_address
 from twisted_p2p.settings import is_local
 from twisted_p2p.system.net_tables import Route, read_routes
+lazy from twisted_p2p.net.reactor_interface import IPeerReactor
 
 Address = tuple[str, int]
 
@@ -215,7 +216,7 @@ _PMP_RESULTS = {2: (_REFUSED, _ENABLE_ADVICE), 4: _NO_PORT}
 class PortMappingClient(DatagramProtocol):
     """Sends one request at a time to the router, and retransmits it until a response arrives."""
 
-    def __init__(self, reactor: Any, router: Address) -> None:
+    def __init__(self, reactor: IPeerReactor, router: Address) -> None:
         self._reactor, self._router = reactor, router
         self._response: Deferred[object] | None = None
         self._read: Callable[[bytes], object | None] = lambda data: None
@@ -329,7 +330,7 @@ class PortMapper:
 
     def __init__(
         self,
-        reactor: Any,
+        reactor: IPeerReactor,
         router: Address,
         own: str,
         port: int,
@@ -366,7 +367,7 @@ class PortMapper:
     def start(self) -> None:
         """Request the mapping, and renew it before it expires. Do nothing if already started."""
         if self._socket is None:
-            self._socket = self._reactor.listenUDP(0, self._client)
+            self._socket = self._reactor.listenUDP(0, self._client, interface="", maxPacketSize=8192)
             self._listen_for_announcements()
             self._run()
 

@@ -27,6 +27,7 @@ from twisted_p2p.net.nat.portmap import (
     RouterTimeout,
     check_public,
 )
+lazy from twisted_p2p.net.reactor_interface import IPeerReactor
 
 SSDP_GROUP, SSDP_PORT = "239.255.255.250", 1900
 SEARCH_TIMEOUTS = (0.5, 1.5)
@@ -91,7 +92,12 @@ class UpnpClient:
     """Requests and removes one mapping. The arguments are those of `PortMapper`."""
 
     def __init__(
-        self, reactor: Any, router: str, own: str, port: int, start: Callable[[dict[str, Any]], Any] = start_worker
+        self,
+        reactor: IPeerReactor,
+        router: str,
+        own: str,
+        port: int,
+        start: Callable[[dict[str, Any]], Any] = start_worker,
     ) -> None:
         self._reactor, self._router, self._own, self._port, self._start = reactor, router, own, port, start
         self._search = GatewaySearch(router)
@@ -141,7 +147,7 @@ class UpnpClient:
 
     async def _find_locations(self) -> list[str]:
         try:
-            self._socket = self._socket or self._reactor.listenUDP(0, self._search, interface=self._own)
+            self._socket = self._socket or self._reactor.listenUDP(0, self._search, self._own, maxPacketSize=8192)
         except CannotListenError:  # this machine has lost its address
             return []
         self._search.locations.clear()

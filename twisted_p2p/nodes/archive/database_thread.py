@@ -9,6 +9,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from twisted_p2p.system.threads import new_thread
+lazy from twisted_p2p.net.reactor_interface import IPeerReactor
 
 BlockingCall = Callable[[Callable[[], Any]], Deferred[Any]]
 """Runs a blocking database function, and returns a Deferred of its result or exception."""
@@ -23,7 +24,7 @@ class DatabaseWorker:
         close: Closes the database. It is called after `stop`, as soon as no function is running.
     """
 
-    def __init__(self, reactor: Any, close: Callable[[], object]) -> None:
+    def __init__(self, reactor: IPeerReactor, close: Callable[[], object]) -> None:
         self._reactor, self._close = reactor, close
         self._calls: queue.SimpleQueue[tuple[Callable[[], Any], Deferred[Any]] | None] = queue.SimpleQueue()
         self._lock = threading.Lock()

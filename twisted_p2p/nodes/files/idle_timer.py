@@ -2,9 +2,9 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
-from typing import Any
 
 import attrs
+from twisted.internet.interfaces import IReactorTime
 
 from twisted_p2p.nodes.waiters import pause
 
@@ -23,7 +23,7 @@ class IdleTimer:
         parent: The timer of the folder to which a file belongs. It is suspended whenever this timer is.
     """
 
-    clock: Any
+    clock: IReactorTime
     parent: IdleTimer | None = None
     _idle: float = 0.0
     _counted_until: float = attrs.Factory(lambda self: self.clock.seconds(), takes_self=True)

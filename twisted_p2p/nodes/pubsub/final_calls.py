@@ -1,9 +1,9 @@
 """The first step of a `Node`'s stop: running calls of subscriptions finish while the node can still send replies."""
 
 from collections.abc import Callable, Sequence
-from typing import Any
 
 from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
 
 from twisted_p2p.nodes.pubsub.consumer import calling_consumer
 from twisted_p2p.nodes.pubsub.hub import SubscriptionHub
@@ -21,7 +21,7 @@ class FinalCalls:
         is_hurried: returns whether a timeout or a second signal has ended the waits of the stop.
     """
 
-    def __init__(self, hubs: Sequence[SubscriptionHub], clock: Any, is_hurried: Callable[[], bool]) -> None:
+    def __init__(self, hubs: Sequence[SubscriptionHub], clock: IReactorTime, is_hurried: Callable[[], bool]) -> None:
         self._clock, self._is_hurried = clock, is_hurried
         self._until = clock.seconds() + DELIVER_TIMEOUT
         consumers = [each for hub in hubs for each in (*hub.with_callbacks(), *hub.closed_but_calling())]

@@ -1,10 +1,10 @@
 """Makes a stop wait for the handlers of the direct messages that the inboxes owe."""
 
 from collections.abc import Callable
-from typing import Any
 
 import attrs
 from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
@@ -48,7 +48,7 @@ class InboxDrain:
         waited_at: when the wait was last continued.
     """
 
-    _clock: Any
+    _clock: IReactorTime
     find_inboxes: Callable[[], list[Inbox]]
     _is_hurried: Callable[[], bool]
     is_over: bool = False

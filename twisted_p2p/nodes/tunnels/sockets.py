@@ -26,6 +26,7 @@ from twisted_p2p.nodes.tunnels.arguments import LOCALHOST
 from twisted_p2p.nodes.tunnels.splice import Splice
 from twisted_p2p.nodes.waiters import Waiters
 from twisted_p2p.system import loopback, machine
+lazy from twisted_p2p.net.reactor_interface import IPeerReactor
 
 RESERVED_SOCKETS = 250
 """The descriptors that tunnels leave to the peer's links and files, and to the program."""
@@ -59,7 +60,7 @@ class _SpliceFactory(Factory):
 class LocalSockets:
     """The TCP connections of one node's tunnels."""
 
-    def __init__(self, reactor: Any) -> None:
+    def __init__(self, reactor: IPeerReactor) -> None:
         self._reactor, self._resolver = reactor, Resolver(reactor)
         self.splices: dict[Splice, None] = {}
         self._lent: WeakSet[socket.socket] = WeakSet()

@@ -43,6 +43,7 @@ from twisted_p2p.run.console.stdin import CHUNK_SIZE, is_in_background
 from twisted_p2p.run.events_writer import LineWriter
 from twisted_p2p.system import machine
 from twisted_p2p.system.threads import new_thread
+lazy from twisted_p2p.net.reactor_interface import IPeerReactor
 
 assert sys.platform != "win32"  # makes the type checker skip this file on Windows
 
@@ -193,7 +194,7 @@ class LineEditor:
     is_terminal = True
     line_max: int | None = None
 
-    def __init__(self, reactor: Any, stdin: TextIO, stdout: TextIO) -> None:
+    def __init__(self, reactor: IPeerReactor, stdin: TextIO, stdout: TextIO) -> None:
         """Create an editor for a terminal, which is not used until `start` is called."""
         self._reactor, self._fd = reactor, stdin.fileno()
         self._mode = terminal_mode.TerminalMode(self._fd)
