@@ -11,7 +11,7 @@ from twisted_p2p.net.logs.log_limits import RateLimitedLog
 from twisted_p2p.nodes.codec.messages import Message
 from twisted_p2p.nodes.codec.typed import restore
 
-MISMATCHED = object()
+MISMATCHED = sentinel("MISMATCHED")
 """The result of a call whose message does not have the type."""
 
 _log = Logger()
