@@ -7,6 +7,9 @@ import re
 import signal
 import socket
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
 
 from nacl.signing import SigningKey
 
@@ -86,35 +89,107 @@ def test_minimal_peer_receives_large_messages_between_small_ones(peers: Peers) -
             small.wait_output(f"number {number}")
 
 
-def test_minimal_peer_requests_the_rest_of_a_paused_range_and_skips_to_a_floor(peers: Peers) -> None:
-    """A scripted neighbour pauses its range after the first of four bundles, and has dropped the second by then."""
-    origin = Ed25519Signer(SigningKey.generate())
+ORIGIN = Ed25519Signer(SigningKey(bytes(32)))
 
-    def bundle(seq: int) -> bytes:
-        body = json.dumps([{"id": f"{seq:064x}", "time": 0, "values": [f"number {seq}"]}]).encode()
-        sig = origin.sign(wire.bundle_bytes("p2p", origin.peer, 1, seq, body))
-        return wire.bundle_line(origin.peer, 1, seq, sig, body)
 
+def bundle(seq: int, body: bytes = b"") -> bytes:
+    body = body or json.dumps([{"id": f"{seq:064x}", "time": 0, "values": [f"number {seq}"]}]).encode()
+    return wire.bundle_line(ORIGIN.peer, 1, seq, ORIGIN.sign(wire.bundle_bytes("p2p", ORIGIN.peer, 1, seq, body)), body)
+
+
+def frame(title: str, **fields: object) -> bytes:
+    return json.dumps({"title": title, **fields}).encode()
+
+
+class ScriptedNeighbour:
+    """The listening end of the minimal peer's link. It also sends what only another implementation would."""
+
+    def __init__(self, peers: Peers, server: socket.socket) -> None:
+        self.small = peers.process(sys.executable, MINIMAL_PEER, f"127.0.0.1:{server.getsockname()[1]}")
+        self.link = server.accept()[0]
+        self.link.settimeout(30)
+        self.lines = self.link.makefile("rb")
+
+    def reply_to(self, *lines: bytes, title: str) -> Any:
+        """Send `lines`, and return the minimal peer's next frame, which must have this title."""
+        self.link.sendall(b"".join(line + b"\n" for line in lines))
+        reply = json.loads(self.lines.readline())
+        assert reply["title"] == title
+        return reply
+
+    def open(self) -> None:
+        hello, nonce = self.reply_to(title="#HELLO"), "0" * 32
+        self.reply_to(frame("#HELLO", record={"peer": ORIGIN.peer}, nonce=nonce, baseline=True), title="#PROOF")
+        sig = ORIGIN.sign(wire.proof_bytes("p2p", ORIGIN.peer, hello["record"]["peer"], hello["nonce"], nonce))
+        self.reply_to(frame("#PING", n=1), frame("#PROOF", sig=sig), title="#NODE_CONN_ADDR")  # no early #PONG
+
+    def go_live(self) -> None:
+        self.open()
+        self.reply_to(frame("#NODE_CONN_ANSWER", accepted=True), title="#DIGEST")
+        digest = frame("#DIGEST", of="streams", buckets={"1": "0" * 16})
+        self.reply_to(digest, frame("#POSITIONS", streams=[], buckets=[1]), title="#POSITIONS")  # `more` is omitted
+        self.reply_to(title="#JOINED_IN_NETWORK")
+        self.reply_to(title="#BROADCAST")
+
+    def request_after(self, *lines: bytes) -> Any:
+        """Send `lines`, and return the position from which the minimal peer then requests a stream."""
+        return self.reply_to(*lines, title="#PULL")["streams"][0][2]
+
+
+@contextmanager
+def scripted_neighbour(peers: Peers) -> Iterator[ScriptedNeighbour]:
     with socket.create_server(("127.0.0.1", 0)) as server:
         server.settimeout(30)
-        small = peers.process(sys.executable, MINIMAL_PEER, f"127.0.0.1:{server.getsockname()[1]}")
-        link = server.accept()[0]
-    link.settimeout(30)
-    with link, link.makefile("rb") as lines:
+        neighbour = ScriptedNeighbour(peers, server)
+    with neighbour.link, neighbour.lines:
+        yield neighbour
 
-        def request_after(*frames: bytes) -> int:
-            link.sendall(b"\n".join(frames) + b"\n")
-            frame = wire.decode(lines.readline().rstrip())
-            assert isinstance(frame, wire.Pull)
-            return frame.streams[0][2]
 
-        assert isinstance(wire.decode(lines.readline().rstrip()), wire.Hello)
-        end = [(origin.peer, 1, 5)]
-        assert request_after(wire.encode(wire.Frontier(end, pulled=True))) == 1
-        assert request_after(bundle(1), wire.encode(wire.Frontier(end, pulled=True, paused=True))) == 2
-        assert request_after(wire.encode(wire.Floor(origin.peer, 1, asked=2, first=3, next=5))) == 3
-        link.sendall(bundle(3) + b"\n" + bundle(4) + b"\n")
-        small.wait_for(lambda: numbers_in(small.stdout) == [1, 3, 4], "the three bundles")
+def test_minimal_peer_requests_the_rest_of_a_paused_range_and_skips_to_a_floor(peers: Peers) -> None:
+    """The neighbour pauses its range after the first of four bundles, and has dropped the second by then."""
+    with scripted_neighbour(peers) as neighbour:
+        neighbour.go_live()
+        end = [(ORIGIN.peer, 1, 5)]
+        assert neighbour.request_after(wire.encode(wire.Frontier(end, pulled=True))) == 1
+        assert neighbour.request_after(bundle(1), wire.encode(wire.Frontier(end, pulled=True, paused=True))) == 2
+        assert neighbour.request_after(wire.encode(wire.Floor(ORIGIN.peer, 1, asked=2, first=3, next=5))) == 3
+        neighbour.reply_to(bundle(3), bundle(4), frame("#PING", n=2), title="#PONG")
+        neighbour.small.wait_for(lambda: numbers_in(neighbour.small.stdout) == [1, 3, 4], "the three bundles")
+
+
+def test_minimal_peer_requests_missing_bundles_and_never_signs_its_seq_twice(peers: Peers) -> None:
+    """A later `#DIGEST` or `#POSITIONS` is no second initial comparison."""
+    with scripted_neighbour(peers) as neighbour:
+        neighbour.go_live()
+        positions = frame("#POSITIONS", streams=[(ORIGIN.peer, 1, 2)], more=False)
+        assert neighbour.request_after(frame("#DIGEST", of="streams", buckets={}), positions) == 1
+        assert neighbour.request_after(bundle(1), bundle(3)) == 2
+        assert neighbour.request_after(bundle(2), frame("#FRONTIER", streams=[(ORIGIN.peer, 1, 5)])) == 4
+        floor = wire.encode(wire.Floor(ORIGIN.peer, 1, asked=4, first=1, next=1))
+        assert neighbour.request_after(floor, frame("#FRONTIER", streams=[(ORIGIN.peer, 1, 5)])) == 4
+
+
+def test_minimal_peer_tolerates_odd_lines_and_defective_bundles(peers: Peers) -> None:
+    with scripted_neighbour(peers) as neighbour:
+        neighbour.go_live()
+        defective = bundle(2, b'[1,{"id":"\xff"}]'), bundle(3, b"null"), bundle(4).replace(b"number 4", b"number 9")
+        neighbour.reply_to(b"", bundle(1) + b"\r", *defective, bundle(4), frame("#PING", n=2), title="#PONG")
+        neighbour.small.wait_for(lambda: numbers_in(neighbour.small.stdout) == [1, 4], "the two readable bundles")
+
+
+def test_minimal_peer_exits_if_its_neighbour_request_is_refused(peers: Peers) -> None:
+    with scripted_neighbour(peers) as neighbour:
+        neighbour.open()
+        assert neighbour.reply_to(frame("#NODE_CONN_ANSWER", accepted=False), title="#BYE")["reason"] == "done"
+        assert neighbour.small.wait_end() == 1
+
+
+def test_minimal_peer_exits_if_the_member_has_no_baseline(peers: Peers) -> None:
+    with scripted_neighbour(peers) as neighbour:
+        neighbour.reply_to(title="#HELLO")
+        neighbour.reply_to(frame("#HELLO", record={"peer": ORIGIN.peer}, nonce="0" * 32), title="#PROOF")
+        assert neighbour.reply_to(title="#BYE")["reason"] == "not-joined-yet"
+        assert neighbour.small.wait_end() == 1
 
 
 def numbers_in(output: str) -> list[int]:
