@@ -25,7 +25,7 @@ A returning peer also links to the elders, one after the other, while no neighbo
 missed. The usual search compares digests, and so cannot find the holder of a stream that has left them.
 
 No elder is asked if the neighbours' offers add up to the requested `count`, or if two neighbours have run for all of
-the requested `age`. A member's age is the lowest of its incarnation and its epochs.
+the requested `age`. A member's start is taken to be the lowest of its incarnation and its epochs.
 """
 
 from bisect import bisect_right
