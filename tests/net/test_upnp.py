@@ -60,7 +60,7 @@ class UpnpTests(SynchronousTestCase):
         client = UpnpClient(reactor, ROUTER[0], OWN, 5050, self.start_worker)
         self.mapper = PortMapper(self.wire, ROUTER, OWN, 5050, lambda _: None, NONCE, 0, client, self.results.append)
 
-    def listen(self, port, protocol, interface, **_):
+    def listen(self, port, protocol, interface):
         def respond(search, address):
             self.searches.append(search)
             protocol.datagramReceived(f"Location: {self.location}\r\n".encode() + search, (self.responder, 1900))

@@ -367,7 +367,7 @@ class PortMapper:
     def start(self) -> None:
         """Request the mapping, and renew it before it expires. Do nothing if already started."""
         if self._socket is None:
-            self._socket = self._reactor.listenUDP(0, self._client, interface="", maxPacketSize=8192)
+            self._socket = self._reactor.listenUDP(0, self._client)  # type: ignore[call-arg]  # it has defaults
             self._listen_for_announcements()
             self._run()
 

@@ -147,7 +147,9 @@ class UpnpClient:
 
     async def _find_locations(self) -> list[str]:
         try:
-            self._socket = self._socket or self._reactor.listenUDP(0, self._search, self._own, maxPacketSize=8192)
+            self._socket = self._socket or self._reactor.listenUDP(  # type: ignore[call-arg]  # it has defaults
+                0, self._search, interface=self._own
+            )
         except CannotListenError:  # this machine has lost its address
             return []
         self._search.locations.clear()
