@@ -18,9 +18,12 @@ UNTYPED = '# mypy: allow-untyped-decorators, allow-subclassing-any, disable-erro
 DECLARED_TYPES = """
 from typing import Any, assert_type
 
-from twisted_p2p import AsyncNetwork, Direct, Message, Network, Node
+from twisted.internet import reactor
+
+from twisted_p2p import AsyncNetwork, Direct, Message, MonitoredNode, Network, Node
 from twisted_p2p.testing import make_message
 
+MonitoredNode(reactor, Node(reactor))
 peer = Network(port=5050)
 assert_type(peer.id, str)
 assert_type(peer.peers[0].nick, str)

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 from pathlib import Path
+from typing import Any
 
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred
@@ -18,7 +19,6 @@ from twisted_p2p.web.monitor.overview import NodeOverview
 from twisted_p2p.web.page_server import HOST, WebPage, read_token
 from twisted_p2p.web.routing_table import make_root
 from twisted_p2p.web.user_pages import read_folder
-lazy from twisted_p2p.net.reactor_interface import IPeerReactor
 
 
 class MonitoredNode(Service):
@@ -29,7 +29,7 @@ class MonitoredNode(Service):
 
     def __init__(
         self,
-        reactor: IPeerReactor,
+        reactor: Any,
         node: Node,
         *,
         web_port: int | str | None = None,
