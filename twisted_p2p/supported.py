@@ -4,6 +4,12 @@ import sys
 from importlib import import_module
 from importlib.util import find_spec
 
+_EAGER_MODULES = (
+    "nacl.bindings",  # a submodule that is loaded late hides the function of the same name, such as `crypto_sign`
+    "OpenSSL.crypto",  # suppresses a deprecation warning only during its import statement
+    "twisted.internet.selectreactor",  # relies on an ImportError to skip a module for Windows, which would warn
+)
+
 
 class UnsupportedPlatform(SystemExit, Exception):
     """Unless it is caught, exits the program with a one-line message and no traceback."""
@@ -34,13 +40,13 @@ def check() -> None:
 def import_eagerly() -> None:
     """Import the modules that `-X lazy_imports=all` would break.
 
-    The exit hooks must be registered before those of the program. In `nacl.bindings`, a submodule that is loaded late
-    hides the function of the same name, such as `crypto_sign`.
+    These include the exit hooks, which must be registered before those of the program.
     """
     if sys.get_lazy_imports() == "all":
         sys.set_lazy_imports("normal")
         try:
-            import_module("nacl.bindings")
+            for name in _EAGER_MODULES:
+                import_module(name)
         finally:
             sys.set_lazy_imports("all")
     import_module("twisted_p2p.threaded.exit_hooks")

@@ -5,7 +5,7 @@ import sys
 from tests.live.processes import Peers
 
 LAZY_PROGRAM = """
-import atexit
+import atexit, pathlib
 from twisted_p2p import Network
 
 first, second = Network(), Network()
@@ -20,6 +20,10 @@ print(next(messages).value)
 print(second.fetch(first.share(b"file")).decode())
 first.dictionary("d")["key"] = "value"
 print(first.dictionary("d")["key"])
+first.serve_tunnel("t", lambda connection, peer: connection.close(), allow=[second.id])
+second.open_tunnel(first.id, "t").close()
+pathlib.Path("pages").mkdir()
+first.open_page(0, folder="pages")
 """
 MEMORY_PROGRAM = """
 import gc, pathlib
@@ -44,8 +48,8 @@ kept_until_exit = use()
 """
 
 
-def test_peers_work_with_all_imports_lazy(peers: Peers) -> None:
-    program = peers.process(sys.executable, "-X", "lazy_imports=all", "-c", LAZY_PROGRAM)
+def test_peers_work_without_warnings_with_all_imports_lazy(peers: Peers) -> None:
+    program = peers.process(sys.executable, "-X", "lazy_imports=all", "-W", "error", "-c", LAZY_PROGRAM)
     assert (program.wait_end(), program.stdout) == (0, "hello\nfile\nvalue\nat exit\n"), program.output
 
 
