@@ -44,6 +44,23 @@ with Network(data_dir="data") as peer:
     report("AsyncNetwork.dictionary", fail(lambda: asyncio.run(open_dictionary())))
     report("Node.dictionary", fail(lambda: node.dictionary("d")))
 """
+MEMORY_PROGRAM = """
+import pathlib, sys
+from twisted_p2p import Network
+
+class Model:
+    __pydantic_validator__ = None
+
+with Network() as peer:
+    for name in "nodes/codec/pydantic_models.py", "threaded/control_socket.py", "web/user_pages.py":
+        pathlib.Path("twisted_p2p", name).write_text("from twisted_p2p.errors import NewError")
+    for call in sys.argv[2:]:
+        try:
+            eval(call)
+        except ImportError as error:
+            if sys.argv[1] in "".join(getattr(error, "__notes__", ())):
+                print(call)
+"""
 
 
 def test_doctor_and_failed_calls_name_the_replacement(peers: Peers) -> None:
@@ -53,3 +70,15 @@ def test_doctor_and_failed_calls_name_the_replacement(peers: Peers) -> None:
     before, *after = program.stdout.splitlines()
     assert (before, len(after)) == ("before False", 8), program.output
     assert all(line.endswith(" True") for line in after), program.output
+
+
+def test_first_use_of_the_web_server_or_of_pydantic_names_the_replacement(peers: Peers) -> None:
+    shutil.copytree(ROOT / "twisted_p2p", peers.folder / "twisted_p2p")
+    calls = [
+        "peer.open_page(0)",
+        "peer.broadcast(Model())",
+        "peer.subscribe('t', type=Model)",
+        "Network(data_dir='data').start()",
+    ]
+    program = peers.process(sys.executable, "-c", MEMORY_PROGRAM, REPLACED, *calls)
+    assert (program.wait_end(), program.stdout.splitlines()) == (0, calls), program.output
