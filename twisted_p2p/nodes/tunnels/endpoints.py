@@ -117,7 +117,10 @@ class TunnelServerEndpoint:
         self._address = TunnelAddress(node.peer, read_name(name), read_port(port))
 
     def listen(self, protocolFactory: Any) -> Deferred[IListeningPort]:
-        """Offer the tunnel, even before the node starts. A failure is both `CannotListen` and Twisted's error."""
+        """Offer the tunnel, even before the node starts.
+
+        The error of a failure is an instance of both `CannotListen` and Twisted's `CannotListenError`.
+        """
         port = _TunnelPort(self._node, self._address, self._allow, protocolFactory)
         return defer.execute(port.startListening).addCallback(lambda _: port)
 
@@ -132,7 +135,11 @@ class TunnelClientEndpoint:
         self._address = TunnelAddress(read_peer(peer), read_name(name))
 
     def connect(self, protocolFactory: Any) -> Deferred[Any]:
-        """Connect a protocol. Every failure is a `ConnectError`, and also one of `Network.open_tunnel`'s if it fits."""
+        """Connect a protocol to the tunnel.
+
+        Every failure is a `ConnectError`. If `Network.open_tunnel` has an exception for the same cause, the error is
+        also an instance of that class.
+        """
         return Deferred.fromCoroutine(self._connect(protocolFactory))
 
     async def _connect(self, factory: Any) -> Any:
