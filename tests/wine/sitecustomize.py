@@ -5,6 +5,7 @@ The tests under Wine therefore cover the package's use of Windows, but not these
 
 import ast
 import builtins
+import mmap
 import re
 import sys
 from collections.abc import Mapping
@@ -80,7 +81,7 @@ class frozendict(Mapping):
 
 
 class sentinel:
-    """A unique marker, which can also be a member of a union type."""
+    """A unique marker."""
 
     def __init__(self, name):
         self.__name__ = name
@@ -89,6 +90,14 @@ class sentinel:
         return self.__name__
 
 
+class Mapped(mmap.mmap):
+    """A mapping that accepts `trackfd`, and ignores it."""
+
+    def __new__(cls, *arguments, trackfd=True, **options):
+        return super().__new__(cls, *arguments, **options)
+
+
+mmap.mmap = Mapped
 SourceFileLoader.source_to_code = compile_with_lazy_imports
 vars(builtins).update(__defer_import__=defer_import, frozendict=frozendict, sentinel=sentinel)
 sys.get_lazy_imports = lambda: "normal"
