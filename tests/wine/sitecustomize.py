@@ -3,11 +3,13 @@
 The tests under Wine therefore cover the package's use of Windows, but not these features on Windows.
 """
 
+import _winapi
 import ast
 import builtins
 import mmap
 import re
 import sys
+import typing
 from collections.abc import Mapping
 from importlib.machinery import SourceFileLoader
 from types import ModuleType
@@ -101,3 +103,5 @@ mmap.mmap = Mapped
 SourceFileLoader.source_to_code = compile_with_lazy_imports
 vars(builtins).update(__defer_import__=defer_import, frozendict=frozendict, sentinel=sentinel)
 sys.get_lazy_imports = lambda: "normal"
+typing.NoExtraItems = sentinel("NoExtraItems")
+del _winapi.CopyFile2  # Wine 8 aborts in this function. Without it, `shutil.copy2` copies by itself.
