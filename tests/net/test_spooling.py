@@ -15,7 +15,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.logs import logged, texts
 from tests.net.memory import Net
 from tests.nodes.dictionary.test_durability import failing
-from tests.systems import skip_fsync
+from tests.systems import posix_only, skip_fsync
 from twisted_p2p.core.actions import Bundle
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.wire import read_bundle
@@ -266,6 +266,7 @@ class FileSystemTests(SpoolCase):
 class DoubtTests(SpoolCase):
     """Messages that other peers may have are saved, but not sent."""
 
+    @posix_only("On Windows, the copy of the key loses its access control list, and is refused.")
     def test_restored_copy_does_not_repeat_what_its_original_has_sent(self):
         self.put("queued")
         self.kill()
