@@ -31,8 +31,8 @@ on one machine. To override individual settings:
 On the command line, use `--profile` and the table `[protocol]` of a
 [configuration file](config-file.md).
 
-Settings are not sent to other peers, and peers of one network may use different values unless noted otherwise. On
-each link, the shorter timeouts and intervals take effect.
+Settings are not sent to other peers, and peers of one network may use different values unless noted otherwise. If
+the two ends of a link have different timeouts or intervals, the shorter ones take effect.
 
 ## Common settings
 
