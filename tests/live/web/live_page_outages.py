@@ -219,6 +219,33 @@ def test_token_prompt_accepts_every_form_of_the_url(browser: Browser, tmp_path: 
             page.call("Page.navigate", url="about:blank")
 
 
+def test_refusal_whose_body_arrives_after_the_right_token_does_not_prompt_again(
+    browser: Browser, tmp_path: Path
+) -> None:
+    (tmp_path / "token").touch(0o600)
+    (tmp_path / "token").write_text(SECRET)
+    delay_first_body = """{
+      const read = Response.prototype.json;
+      Response.prototype.json = async function () {
+        if (window.deliver) return read.call(this);
+        const body = await read.call(this);
+        if (!window.deliver) await new Promise(resolve => (window.deliver = resolve));
+        return body;
+      };
+    }"""
+    with Network(genesis=True) as peer:
+        page = browser.open(peer.open_page(token_file=tmp_path / "token").partition("#")[0])
+        page.call("Page.enable")
+        page.call("Page.addScriptToEvaluateOnNewDocument", source=delay_first_body)
+        page.call("Page.reload")
+        page.wait("window.deliver && document.getElementById('ask').open")
+        page.type(SECRET)
+        page.wait("sessionStorage.length")
+        page.run("deliver()")
+        page.wait("document.title.startsWith('No problems') || document.getElementById('ask').open")
+        assert not page.run("document.getElementById('ask').open")
+
+
 def test_failure_of_a_peer_is_still_shown_after_a_restart(peers: Peers, browser: Browser) -> None:
     options = ["--genesis", *restartable("viewer")]
     viewer = peers.peer(*options)

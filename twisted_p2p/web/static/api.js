@@ -75,9 +75,9 @@ async function request(path, options = {}) {
   if (Math.abs(date + 0.5 - now()) > 1.5) clockOffset = date + 0.5 - Date.now() / 1000;
   judgeToken(sentToken, response.status);
   if (response.ok) return response;
+  const body = await response.json().catch(() => ({}));
   // There is another token to try since this request was sent, so the user must not be prompted yet.
   if (response.status === 401 && token !== sentToken) return request(path, options);
-  const body = await response.json().catch(() => ({}));
   // A proxy sends these statuses while the peer is down. The peer's own errors have a message.
   if (!body.error && [502, 503, 504].includes(response.status)) throw new Error("The proxy cannot reach the peer.");
   throw new ApiError(response.status, body);
