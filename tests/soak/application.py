@@ -322,7 +322,7 @@ class Application(Messaging):
     def use_namesake(self) -> None:
         """Write to a public group with the name of the private one, for as long as the nemesis asks for it."""
         if self.directory.namesake.exists():
-            with self.peer.group(PRIVATE_GROUP) as group:
+            with self.peer.group(f"{PRIVATE_GROUP}:public") as group:
                 group.join_network(timeout=JOIN_TIMEOUT)
                 self.history.record(NAMESAKE)
                 while self.directory.namesake.exists():
