@@ -42,14 +42,14 @@ sizes in bytes.
 COMMON = {
     "retention_age": "Keep messages for peers that are [offline for longer](guarantees.md#offline-peers).",
     "retention_bytes": "Give the log more or less space (`--retention`).",
-    "retention_count": "Keep more bundles, if a longer `retention_age` would exceed this number.",
+    "retention_count": "Keep more [bundles](glossary.md), if more than this are sent within `retention_age`.",
     "keep_unsent": "Set it to 0 to let a sender drop its own old messages although no other peer has them.",
     "kept_dictionary_bytes": "Give more space, or none, to the dictionaries that this peer has never opened.",
     "message_max": "Send larger messages, of up to 8 MiB.",
     "pieces_rate": "Limit the upload of files (`--upload-rate`), in bytes per second; 0 means unlimited.",
     "relay_rate": "Limit the traffic that a relay forwards (`--relay-rate`), in bytes per second.",
-    "tunnel_resume_timeout": "Keep [tunnel connections](../guides/tunnels.md) while a laptop sleeps, in seconds.",
-    "confirm_growth": "End the stalls of peers that [send under a lock](requests.md#replying-with-send) sooner.",
+    "tunnel_resume_timeout": "Let [tunnel connections](../guides/tunnels.md) survive a longer outage, in seconds.",
+    "confirm_growth": "Raise it if [`send` stalls](requests.md#replying-with-send) when you call it under a lock.",
     "max_known": "Know only a sample of the peers (`--max-known`), in a network of many thousands.",
 }
 """The settings that users change, each with the reason."""
