@@ -38,7 +38,7 @@ class MonitoredNode(Service):
         web_folder: AnyPath | None = None,
         web_origins: Iterable[str] = (),
     ) -> None:
-        """Create the service without starting it.
+        """The constructor does not start the service.
 
         Args:
             reactor: the reactor on which the node runs.

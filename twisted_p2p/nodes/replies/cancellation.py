@@ -11,7 +11,7 @@ CLEANUP_TIMEOUT = 30.0
 
 
 class StreamClosed(BaseException):
-    """Ends a blocking call of `Network` in the handler of a streamed reply, because the stream is closed.
+    """Raised by a blocking call of `Network` inside the handler of a streamed reply, once that stream is closed.
 
     Like `asyncio.CancelledError`, it is not an `Exception`, so a loop that retries after errors ends too. There is no
     need to catch it.
@@ -44,7 +44,8 @@ class CloseSignal:
     def add_callback(self, function: Callable[[], object]) -> None:
         """Call `function` when the stream is closed, or at once if it is closed already.
 
-        The function runs in the network's thread, so it must not block. Use it to end a wait of your own.
+        The function runs in the network's thread, so it must not block. Use it to wake a handler that is waiting for
+        something else, such as a queue.
         """
         with self._lock:
             if not self._event.is_set():

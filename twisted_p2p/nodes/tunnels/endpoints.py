@@ -111,7 +111,8 @@ class TunnelServerEndpoint:
         """Create the endpoint of the tunnel `name` of `node`. For `name` and `allow`, see `Network.serve_tunnel`.
 
         Args:
-            port: the number that `getHost` reports. `twisted.web` puts it into URLs, so pass 443 below TLS.
+            port: the number that `getHost` reports. `twisted.web` puts it into URLs, so pass 443 if you run TLS over
+                the tunnel.
         """
         self._node, self._allow = _check_node(node), read_allow(allow)
         self._address = TunnelAddress(node.peer, read_name(name), read_port(port))
@@ -119,7 +120,7 @@ class TunnelServerEndpoint:
     def listen(self, protocolFactory: Any) -> Deferred[IListeningPort]:
         """Offer the tunnel, even before the node starts.
 
-        The error of a failure is an instance of both `CannotListen` and Twisted's `CannotListenError`.
+        If the Deferred fails, its error is an instance of both `CannotListen` and Twisted's `CannotListenError`.
         """
         port = _TunnelPort(self._node, self._address, self._allow, protocolFactory)
         return defer.execute(port.startListening).addCallback(lambda _: port)

@@ -209,7 +209,7 @@ class TunnelListener:
     """The result of `Node.serve_tunnel` and `Node.forward_tunnel`.
 
     Attributes:
-        port: the local port of a forward, and 0 for a served tunnel.
+        port: the local port on which `forward_tunnel` listens; 0 for the result of `serve_tunnel`.
     """
 
     def __init__(self, forwarder: Forwarder) -> None:
