@@ -171,6 +171,8 @@ class Reference:
         ]
         if is_required:
             words.append("required")
+        elif schema.get("default") is True:
+            words.append("default true")
         elif schema.get("default"):
             words.append(f"default {schema['default']:g}")
         return re.sub(r"at least (\S+), at most", r"\1 to", ", ".join(words))

@@ -43,6 +43,12 @@ def test_no_message_is_lost_if_senders_end_right_after_their_broadcasts(peers: P
     assert "Faults: abort 1, terminate 1\n" in soak.stdout
 
 
+def test_public_group_with_the_name_of_a_private_one_gets_none_of_its_data(peers: Peers) -> None:
+    soak = peers.process(*SOAK, "--script", "namesake:dan", "--keep", "run", name="soak")
+    assert wait_for_exit(soak) == PASSED, soak.output
+    assert "Faults: namesake 1\n" in soak.stdout
+
+
 def test_planted_faults_fail_the_run_and_a_later_check_of_its_histories(peers: Peers) -> None:
     soak = peers.process(*SOAK, "--plant", "--faults", "", "--minutes", "0.1", "--keep", "run", name="soak")
     assert wait_for_exit(soak) == VIOLATED, soak.output
