@@ -61,14 +61,24 @@ CONVENTIONS = """\
 Most networks need only the [common settings](../reference/configuration.md); that page also shows how to change one.
 Durations are in seconds and sizes in bytes.
 
-Other profiles have the value of `LAN` unless one is shown. Each rate limit is a token bucket: `…_burst` events are
-allowed at once, followed by one per `…_interval` or by `…_rate` per second."""
+The columns in capitals are *profiles*, the predefined sets of values. `LAN` is the default, and another profile has the
+same value unless the table shows a different one. If a row has several settings, semicolons separate their values.
+
+Each rate limit is a token bucket. It allows `…_burst` events at once, and then either one event per `…_interval`
+seconds or `…_rate` events per second."""
 CORRECTIONS = """
 ## Relations between settings
 
-If `early_bytes`, `active_max` or `active_target` has its default, it follows `message_max`, `active_target` or
-`active_max`, respectively. A value outside the following ranges is replaced by the nearest bound, with a warning that
-names the setting. A `message_max` above `retention_bytes` also causes a warning.
+Three settings adapt to others, as long as you leave them at their default:
+
+- `early_bytes` rises to twice `message_max`, if that is more.
+- `active_max` rises to twice `active_target`, if `active_target` exceeds it.
+- `active_target` falls to `active_max`, if it would exceed that.
+
+A peer logs a warning if you raise `message_max` above both its default and `retention_bytes`.
+
+A peer replaces a value outside the following ranges by the nearest bound, and logs a warning that names the setting.
+"Derived" means that the bound depends on another setting.
 """
 
 
