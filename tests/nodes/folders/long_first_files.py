@@ -115,3 +115,28 @@ class FirstFileTests(FolderCase):
         self.write(database=10, video=5)
         self.fetch(self.share())
         self.assert_equal_trees()
+
+    def update_beside_a_growing_file(self, before):
+        self.write(archive=before, database=12)
+        self.first_copy(free=14)
+        self.write(archive=before + 8, database=12)
+        self.write_pages(10, 1 / 16)
+        self.fetch(self.share())
+        self.assert_equal_trees()
+
+    def test_growing_file_that_fits_last_does_not_take_the_room_of_a_first_file(self):
+        self.update_beside_a_growing_file(before=5.36)
+
+    def test_first_file_with_the_largest_old_version_precedes_a_growing_one(self):
+        self.update_beside_a_growing_file(before=5.9)
+
+    def test_pages_do_not_wait_for_a_file_that_fits_beside_them(self):
+        self.write(database=10)
+        self.write_pages(10, 0.001)
+        self.first_copy(free=10.8)
+        self.write(database=10)
+        self.write_pages(10, 0.001)
+        folder, self.network.world.bandwidth = self.share(), MB
+        self.network.clock(self.bob).callLater(5, self.network.kill, self.ann)
+        self.fail_to_fetch(folder, times=1)
+        self.assert_pages_arrived()
