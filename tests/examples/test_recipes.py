@@ -59,7 +59,7 @@ class SensorTests(SynchronousTestCase):
 class ExactlyOnceTests(SynchronousTestCase):
     def test_loop_of_the_guide_resumes_with_the_message_whose_handler_has_failed(self) -> None:
         page = (EXAMPLES.parent / "guides" / "python.md").read_text(encoding="utf-8")
-        program = re.findall(r"(?s)### Process each message exactly once\n[^#]*?```py\n(.*?)```", page)[0]
+        program = re.findall(r"(?s)### Process each message exactly once\n.*?```py\n(.*?)```", page)[0]
         db, failures = sqlite3.connect(":memory:"), [2]
         self.addCleanup(db.close)
         db.executescript("CREATE TABLE progress (cursor); INSERT INTO progress VALUES (0); CREATE TABLE orders (n)")
