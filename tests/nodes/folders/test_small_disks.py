@@ -10,7 +10,8 @@ from tests.nodes.folders.small_disks import SmallDisks, bytes_used
 from tests.nodes.folders.test_sharing import LARGE, FolderCase
 from tests.nodes.folders.trees import write_tree
 from twisted_p2p.store.folders import apply_manifest, staging_room
-from twisted_p2p.store.folders.staging_room import StagingRoom
+from twisted_p2p.store.folders.staging_room import DownloadPhase, StagingRoom
+from twisted_p2p.store.folders.update_plan import BLOCK_BYTES
 from twisted_p2p.store.partial_downloads import PartFile, supports_holes
 from twisted_p2p.store.shared_files import BytesInMemory
 
@@ -47,6 +48,25 @@ class SmallDiskTests(FolderCase):
         self.patch(apply_manifest, "StagingRoom", lambda *fields: rooms.append(StagingRoom(*fields)) or rooms[-1])
         self.update(self.new_contents() | {"0": LARGE, "1": LARGE[:500_000]}, free=2.6)
         self.assertApproximates(rooms[0].spare, 1.6 * len(LARGE) - 500_000, 10_000)
+
+    def test_room_for_a_batch_has_a_partial_block_for_each_small_file(self) -> None:
+        self.fetch(self.share())
+        rooms = list[StagingRoom]()
+        self.patch(apply_manifest, "StagingRoom", lambda *fields: rooms.append(StagingRoom(*fields)) or rooms[-1])
+        self.update(self.new_contents() | {f"page{number}": bytes([number + 1]) for number in range(3)}, free=2)
+        self.assertEqual(rooms[0].batch, 3 * BLOCK_BYTES)
+
+    def test_phase_of_a_file_depends_on_the_room_that_remains_for_its_old_version(self) -> None:
+        room = StagingRoom(spare=100, overlaps={str(size): size for size in (70, 71, 100, 101)}, batch=30)
+        self.assertEqual(
+            [*map(room.phase, room.overlaps)],
+            [
+                DownloadPhase.WITH_BATCHES,
+                DownloadPhase.BEFORE_BATCHES,
+                DownloadPhase.BEFORE_BATCHES,
+                DownloadPhase.FIRST,
+            ],
+        )
 
     def test_local_content_is_copied_as_far_as_it_fits(self) -> None:
         contents = self.new_contents()
