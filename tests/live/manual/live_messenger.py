@@ -95,4 +95,5 @@ def test_old_mailbox_forgotten_contact_all_scripts_unsent_lines_and_ctrl_c(lab, 
     ann.wait_output(f"to  ({contact[:8]}) again")
     assert f"{text}?[2J?\nforgotten  ({contact[:8]}) {contact}\nNot sent: type @NAME" in ann.stdout
     assert ann.stdout.count("Not sent") == 2
+    ann.wait_idle()  # If a signal arrives just before Python blocks in read(), its handler waits for the next line.
     assert ann.stop(signal.SIGINT) == 0 and "Traceback" not in ann.stderr
