@@ -270,7 +270,14 @@ class SharedQueueTests(LinkCase):
     def hand_over(self, frame: Pieces, puppet: Puppet | None = None) -> Line:
         line = self.stage.meet(puppet or self.puppet)
         line.send(frame)
+        self.answer_pings()
         return line
+
+    def answer_pings(self) -> None:
+        """Answer the PINGs that have entered the queue before the transfer."""
+        for frame in self.line.take_all():
+            if isinstance(frame, wire.Ping):
+                self.line.send(wire.Pong(frame.n))
 
     def receive(self, line: Line, seconds: float, size: int = 30) -> None:
         """Let `size` bytes per second arrive on a link that was handed over."""
@@ -323,14 +330,38 @@ class SharedQueueTests(LinkCase):
         tunnel = self.stage.connect(other, Dial(max(core.links._attempts), "", 0, 1.0))
         tunnel.shake_hands()
         tunnel.send(Pieces())
+        self.answer_pings()
         self.receive(tunnel, 40)
         self.assertIsNone(self.line.ended)
 
     def test_transfer_that_began_after_the_ping_is_no_excuse(self) -> None:
         self.stage.pass_time(LAN.ping_interval * 1.3)
-        self.receive(self.hand_over(Pieces()), LAN.ping_timeout)
+        pieces = self.stage.meet(self.puppet)
+        pieces.send(Pieces())
+        self.line.send(wire.Ping(1))
+        self.receive(pieces, LAN.ping_timeout)
         self.assertIsNotNone(self.line.ended)
 
+    def test_transfer_is_no_excuse_for_a_link_that_was_already_silent(self) -> None:
+        pieces = self.stage.meet(self.puppet)
+        pieces.send(Pieces())
+        self.receive(pieces, LAN.ping_timeout + 1)
+        self.assertEqual(self.line.ended and self.line.ended.reason, Reason.PING_TIMEOUT)
+
+    def test_ping_of_the_remote_end_suffices_if_our_own_is_behind_a_backlog(self) -> None:
+        pieces = self.stage.meet(self.puppet)
+        pieces.send(Pieces())
+        self.line.send(wire.Ping(1))
+        self.receive(pieces, 40)
+        self.assertIsNone(self.line.ended)
+
+    def test_relay_pings_the_link_of_a_peer_that_requests_a_circuit(self) -> None:
+        self.line.take_all()
+        self.stage.meet(self.puppet).send(wire.Punch("0" * 32, Puppet(0x70).peer, True))
+        self.assertIn(wire.Ping, map(type, self.line.take_all()))
+
     def test_transfer_of_another_peer_is_no_excuse(self) -> None:
-        self.receive(self.hand_over(Pieces(), Puppet(0x70)), PING_TIMEOUT + 1)
+        pieces = self.hand_over(Pieces(), Puppet(0x70))
+        self.line.send(wire.Ping(1))
+        self.receive(pieces, PING_TIMEOUT + 1)
         self.assertIsNotNone(self.line.ended)
