@@ -275,6 +275,7 @@ class SharedQueueTests(LinkCase):
 
     def answer_pings(self) -> None:
         """Answer the PINGs that have entered the queue before the transfer."""
+        self.stage.pass_time(0.01)
         for frame in self.line.take_all():
             if isinstance(frame, wire.Ping):
                 self.line.send(wire.Pong(frame.n))
