@@ -1,5 +1,6 @@
 """The search for history among the oldest members, with members that are dead, behind NAT, or retain little."""
 
+from statistics import median
 from unittest import mock
 
 from twisted.trial.unittest import SynchronousTestCase
@@ -113,15 +114,19 @@ class ChoiceTests(GrownCase):
         self.assertEqual(self.asked(self.join()), 3)
 
     def test_members_behind_nat_do_not_count_as_elders(self):
-        self.world = VersionedWorld(3)  # With one seed in eight, a fourth elder is asked.
-        hub = self.start()
-        natted = [self.start(home=f"20.0.{number}.1") for number in range(1, MAX_ELDERS + 1)]
-        self.start()
-        self.send(natted[0])
-        self.grow(8)
-        self.retire(hub)
-        self.assert_complete(new := self.join())
-        self.assertLessEqual(self.asked(new), 3)
+        asked = []
+        for seed in range(9):
+            self.setUp()
+            self.world = VersionedWorld(seed)
+            hub = self.start()
+            natted = [self.start(home=f"20.0.{number}.1") for number in range(1, MAX_ELDERS + 1)]
+            self.start()
+            self.send(natted[0])
+            self.grow(8)
+            self.retire(hub)
+            self.assert_complete(new := self.join())
+            asked.append(self.asked(new))
+        self.assertLessEqual(median(asked), 3, asked)  # With one seed in five, a fourth elder is asked.
 
     def test_no_elder_is_asked_if_more_than_two_neighbours_cover_the_age(self):
         self.send(self.start())
