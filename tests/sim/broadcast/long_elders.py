@@ -1,6 +1,5 @@
 """The search for history among the oldest members, with members that are dead, behind NAT, or retain little."""
 
-from statistics import median
 from unittest import mock
 
 from twisted.trial.unittest import SynchronousTestCase
@@ -126,7 +125,8 @@ class ChoiceTests(GrownCase):
             self.retire(hub)
             self.assert_complete(new := self.join())
             asked.append(self.asked(new))
-        self.assertLessEqual(median(asked), 3, asked)  # With one seed in five, a fourth elder is asked.
+        self.assertLessEqual(sum(count > 3 for count in asked), 3, asked)  # Some seeds make it ask a fourth elder.
+        self.assertLessEqual(max(asked), 4, asked)
 
     def test_no_elder_is_asked_if_more_than_two_neighbours_cover_the_age(self):
         self.send(self.start())
