@@ -366,3 +366,14 @@ class SharedQueueTests(LinkCase):
         self.line.send(wire.Ping(1))
         self.receive(pieces, PING_TIMEOUT + 1)
         self.assertIsNotNone(self.line.ended)
+
+    def test_repeated_punch_in_a_circuit_pings_its_relay_only_once(self) -> None:
+        core, other = self.stage.core, Puppet(0x70)
+        circuit = core.links.by_id[self.stage.meet(self.puppet).number]
+        core.links.open_circuit(circuit, LinkPurpose.INBOUND, other.peer)
+        tunnel = self.stage.connect(other, Dial(max(core.links._attempts), "", 0, 1.0))
+        tunnel.shake_hands()
+        self.line.take_all()
+        for _ in range(100):
+            tunnel.send(wire.Punch("0" * 32, Puppet(0x71).peer))
+        self.assertEqual([*map(type, self.line.take_all())].count(wire.Ping), 1)
