@@ -286,6 +286,15 @@ class SharedQueueTests(LinkCase):
             self.stage.core.count_raw(line.number, size, True, self.stage.now)
             self.stage.pass_time(1)
 
+    def connect_through_circuit(self):
+        """Return a link from a third peer, which the neighbour relays."""
+        core, other = self.stage.core, Puppet(0x70)
+        circuit = core.links.by_id[self.stage.meet(self.puppet).number]
+        core.links.open_circuit(circuit, LinkPurpose.INBOUND, other.peer)
+        tunnel = self.stage.connect(other, Dial(max(core.links._attempts), "", 0, 1.0))
+        tunnel.shake_hands()
+        return tunnel
+
     def test_acknowledgements_on_a_piece_link_keep_the_neighbour_until_they_stop(self) -> None:
         self.stage.befriend(Puppet(0x70))  # a witness
         self.receive(self.hand_over(Pieces()), 40)
@@ -325,11 +334,7 @@ class SharedQueueTests(LinkCase):
         self.assertEqual((self.stage.counts["cleared"], self.stage.core.detection.suspicions), (1, {}))
 
     def test_transfer_through_a_circuit_keeps_the_link_to_its_relay(self) -> None:
-        core, other = self.stage.core, Puppet(0x70)
-        circuit = core.links.by_id[self.stage.meet(self.puppet).number]
-        core.links.open_circuit(circuit, LinkPurpose.INBOUND, other.peer)
-        tunnel = self.stage.connect(other, Dial(max(core.links._attempts), "", 0, 1.0))
-        tunnel.shake_hands()
+        tunnel = self.connect_through_circuit()
         tunnel.send(Pieces())
         self.answer_pings()
         self.receive(tunnel, 40)
@@ -368,11 +373,7 @@ class SharedQueueTests(LinkCase):
         self.assertIsNotNone(self.line.ended)
 
     def test_repeated_punch_in_a_circuit_pings_its_relay_only_once(self) -> None:
-        core, other = self.stage.core, Puppet(0x70)
-        circuit = core.links.by_id[self.stage.meet(self.puppet).number]
-        core.links.open_circuit(circuit, LinkPurpose.INBOUND, other.peer)
-        tunnel = self.stage.connect(other, Dial(max(core.links._attempts), "", 0, 1.0))
-        tunnel.shake_hands()
+        tunnel = self.connect_through_circuit()
         self.line.take_all()
         for _ in range(100):
             tunnel.send(wire.Punch("0" * 32, Puppet(0x71).peer))
