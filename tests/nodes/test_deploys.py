@@ -142,6 +142,14 @@ class SuccessionTests(ResumptionCase):
         self.restart(["new"]).subscribe("a", self.record)
         self.assertEqual(self.results(), ["new"])
 
+    def test_newly_named_consumer_starts_at_the_oldest_position_with_its_topics(self):
+        self.restart().subscribe("a", self.record)
+        self.bob.subscribe("a", self.hang_at(1))
+        self.publish(0, 1, 2)
+        self.results()
+        self.restart(["new"]).subscribe("a", self.record, name="fast")
+        self.assertEqual(self.results(), ["1 again", "2 again", "new"])
+
     def test_replaced_position_is_no_predecessor_in_later_runs(self):
         self.restart().subscribe("a", audit)
         for run in range(2):
