@@ -44,7 +44,7 @@ def test_page_lists_peers_sends_messages_and_escapes_remote_text(peers: Peers, t
     with Browser(tmp_path) as browser:
         page = browser.open(page_of(genesis))
         page.wait("document.getElementById('summary').textContent.startsWith('3 peers.')")
-        assert page.run("document.title").startswith("No problems")
+        page.wait("document.title.startsWith('No problems')")
 
         page.run("document.getElementById('text').focus()")
         page.type("hello <i>all</i>")
