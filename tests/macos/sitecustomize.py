@@ -180,3 +180,4 @@ def _hide_linux_paths(check: Callable[..., bool]) -> Callable[..., bool]:
 
 sys.addaudithook(_check_path)
 os.access, os.path.exists = _hide_linux_paths(os.access), _hide_linux_paths(os.path.exists)
+os.path.isdir = _hide_linux_paths(os.path.isdir)
