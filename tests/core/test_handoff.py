@@ -492,7 +492,8 @@ class StayingNeighbourTests(SynchronousTestCase):
         for is_volatile in (False, True):
             self.setUp()
             self.stage.leave(is_volatile)
-            self.assertEqual([each.leaving for each in self.server.take_kind(wire.Roots)], [True])
+            flags = [(each.leaving, each.answer) for each in self.server.take_kind(wire.Roots)]
+            self.assertEqual(flags, [(True, True)] if is_volatile else [(True, False), (True, True)])
 
     def test_bundles_of_a_leaving_origin_are_passed_on(self) -> None:
         self.stage.leave(is_volatile=True)

@@ -26,8 +26,10 @@ class LeavingTests(SynchronousTestCase):
         pings = [frame.n for frame in line.peek() if isinstance(frame, wire.Ping)]
         line.send(wire.Pong(pings[-1]))
 
-    def acknowledge_departure(self, line: Line) -> None:
+    def acknowledge_departure(self, line: Line, broadcasts: int = 0) -> None:
         """Acknowledge the broadcasts and the departure, and wait until the peer has left."""
+        if broadcasts:
+            line.send(wire.Positions([(*self.stage.core.eager_push.own, broadcasts + 1)], []))
         self.pong(line)
         self.pong(line)
         self.stage.pass_time(LAN.leave_linger + 0.001)
@@ -107,9 +109,10 @@ class LeavingTests(SynchronousTestCase):
         self.stage.broadcast("b")
         self.stage.leave()
         kinds = [type(frame) for frame in self.one.peek()]
-        self.assertEqual(kinds[:4], [wire.Broadcast, wire.Broadcast, wire.Roots, wire.Ping])
-        self.assertFalse(self.stage.finished)
-        self.acknowledge_departure(self.one)
+        self.assertEqual(kinds, [wire.Broadcast, wire.Broadcast, wire.Roots, wire.Roots, wire.Ping])
+        self.pong(self.two)
+        self.assertNotIn(wire.Disconnect, [type(frame) for frame in self.two.peek()])
+        self.acknowledge_departure(self.one, broadcasts=2)
         self.check_finished()
 
     def test_neighbour_in_its_initial_sync_does_not_acknowledge_the_broadcasts(self) -> None:
@@ -126,11 +129,11 @@ class LeavingTests(SynchronousTestCase):
         self.stage.leave()
         self.stage.pass_time(LAN.leave_timeout / 2)
         self.assertFalse(self.stage.finished)
-        self.assertNotIn(wire.Ping, [type(frame) for frame in self.one.peek() if not isinstance(frame, wire.Ping)])
+        self.assertNotIn(wire.Disconnect, [type(frame) for frame in self.one.peek()])
         self.two.drain()
         self.stage.pass_time(0.1)
         self.assertEqual([f.seq for f in self.two.peek() if isinstance(f, wire.Broadcast)], [1])
-        self.acknowledge_departure(self.two)
+        self.acknowledge_departure(self.two, broadcasts=1)
         self.check_finished()
 
     def test_peer_leaves_after_the_timeout_without_acknowledgement(self) -> None:

@@ -1,4 +1,4 @@
-"""Large messages are pulled between distant hosts, one of which runs release 1.5.0.
+"""Large messages are pulled between distant hosts, one of which runs the previous release.
 
 The hosts are network namespaces; the test is skipped where those are not permitted.
 """

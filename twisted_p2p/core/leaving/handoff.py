@@ -1,4 +1,4 @@
-"""Passes on the bundles that a leaving peer would lose, until a neighbour that stays has them or they stop progressing.
+"""Passes on a leaving peer's bundles, until a neighbour that stays has them or they stop progressing.
 
 Only a neighbour's position confirms a bundle. A PONG does not: the neighbour may have refused the bundle, or may lack
 an earlier one because its link was lazy for a while. A PONG does show that the neighbour knew of our departure before
@@ -10,9 +10,12 @@ is stopping. Only a neighbour with a data directory can then miss the bundles, b
 leaves during the handoff, it gets `ping_timeout` to return. What no such neighbour has stored is reported, and so is
 what a crashed neighbour lacks.
 
-A peer with a data directory stays in the state `NOT_STARTED`, and needs only one neighbour's PONG to leave. In
-`PENDING`, a peer waits until `give_up_reason` or the stall timer returns a `GiveUp`, and then reports `UnsentAtLeave`.
-In `CHECKING`, it waits for at most `leave_timeout`. In `COMPLETE`, it announces its departure.
+In `PENDING`, a peer waits until `give_up_reason` or the stall timer returns a `GiveUp`, and then reports
+`UnsentAtLeave`. In `CHECKING`, it waits for at most `leave_timeout`. In `COMPLETE`, it announces its departure.
+
+A peer with a data directory loses nothing by leaving, but the network would lack its bundles until its next start,
+which may be far off. It therefore passes on the streams whose origins do not stay, including its own. It waits for at
+most `leave_timeout` in any state, awaits no neighbour's restart, and reports no loss.
 
 A neighbour's bundles, receipts and earlier comparisons count as evidence of its positions too. A neighbour that has
 started in the last two minutes, and later than this peer, does not confirm what another neighbour lacked when its link
@@ -118,6 +121,7 @@ class Handoff:
 
     Attributes:
         failure: Why the wait has been given up; None until then. Late confirmations still change the `state`.
+        is_volatile: Whether the log ends with this run, so that the bundles in it would be lost.
     """
 
     turn: TurnContext
@@ -131,6 +135,7 @@ class Handoff:
     shortfalls: Shortfalls = attrs.field(init=False)
     state: HandoffState = HandoffState.NOT_STARTED
     failure: GiveUp | None = None
+    is_volatile: bool = False
     _ends: dict[Stream, int] = attrs.field(factory=dict)
     """Our positions at the start. Later bundles remain the responsibility of the peers that send them."""
     _starts: dict[Stream, int] = attrs.field(factory=dict)
@@ -170,19 +175,26 @@ class Handoff:
         """Whether bundles might be lost if the peer left now."""
         return self.state is HandoffState.PENDING
 
-    def start(self, started_at: float, silent_since: float) -> None:
+    @property
+    def has_passed_on_own(self) -> bool:
+        """Whether a neighbour has responded since the start, and none of our own bundles is pending."""
+        return bool(self._answered) and all(origin != self.push.own[0] for origin, _ in self._pending)
+
+    def start(self, started_at: float, silent_since: float, is_volatile: bool) -> None:
         """Select the bundles to wait for, and query all neighbours. Idle time counts from `started_at`."""
         positions, bundles, flows = self.push.positions, self.backlog.bundles, self._live_flows()
-        self._started_at, self._silent_since = started_at, silent_since
+        self._started_at, self._silent_since, self.is_volatile = started_at, silent_since, is_volatile
         self.copies.keeps_former = True
-        self._ends = {stream: positions.of(stream) for stream in positions.streams()}
+        self.antientropy.announce_leaving(is_volatile)
+        streams = (stream for stream in positions.streams() if is_volatile or not self.copies.stays(stream[0]))
+        self._ends = {stream: positions.of(stream) for stream in streams}
         for stream in bundles.streams():
             first = bundles.unconfirmed.get(stream, positions.of(stream))
             self._starts[stream] = min([first, *(flow.follows_from.get(stream, 1) for flow in flows)])
         self.review()
         for flow in flows:
             self._query(flow)
-        if self._unconfirmed() and not self.overlay.active:
+        if is_volatile and self._unconfirmed() and not self.overlay.active:
             self._has_redialled = True
             self.redial.dial_before_stop()
 
@@ -197,7 +209,7 @@ class Handoff:
         if not (link.is_neighbour and self.push.flows[link.id].live and is_doubted):
             return
         self.antientropy.compare(link)  # Its final positions cover only our own and the recent streams.
-        if self.is_pending and not link.is_volatile:
+        if self.is_volatile and self.is_pending and not link.is_volatile:
             self._busy_at = self.turn.now
             self.search.awaited[link.peer] = self.turn.now + self.turn.config.ping_timeout
 
@@ -259,7 +271,7 @@ class Handoff:
         return [each for each in self.copies.holders.values() if self.copies.may_restart(each.link)]
 
     def _find_unstored(self) -> _Ranges:
-        return self._missing(self._restarting(), self._restarting()) if self._is_last else {}
+        return self._missing(self._restarting(), self._restarting()) if self._is_last and self.is_volatile else {}
 
     def _find_skipped(self) -> _Ranges:
         """Return what an absent member lacks, and all neighbours ahead of it have skipped by joining later."""
@@ -293,6 +305,8 @@ class Handoff:
 
     def count_messages(self, with_unstored: bool = True) -> int:
         """Return the number of messages that would be lost now. A lone peer's dictionary writes do not count."""
+        if not self.is_volatile:
+            return 0
         with_leavers = self.search.has_unreachable or bool(self.search.asked)
         at_risk = self._at_risk(with_leavers) if self.is_pending else {}
         is_cut_off = self.is_pending and self.failure is GiveUp.ALONE and self.search.has_unreachable

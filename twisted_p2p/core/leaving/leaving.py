@@ -1,6 +1,7 @@
 """Graceful departure: ensures that our messages and responses have arrived, and that a neighbour knows of it.
 
-The wait for confirmations ends as follows:
+A peer with a data directory waits for its messages for at most `leave_timeout`, and reports none of them as lost.
+Otherwise, the wait for confirmations ends as follows:
 
 - While messages or responses keep being confirmed, however slowly, it lasts until all are.
 - A `timeout`, as from `p2p leave --timeout`, ends it after that many seconds, but not before `_MIN_WAIT`.
@@ -47,7 +48,6 @@ from math import inf
 import attrs
 
 from twisted_p2p.core.actions import Finished, Reason, UnsentAtLeave
-from twisted_p2p.core.broadcast.forwarding import EagerPush
 from twisted_p2p.core.direct.channel import RequestChannel
 from twisted_p2p.core.direct.send_queues import SendQueues
 from twisted_p2p.core.directory.membership import Membership
@@ -150,7 +150,8 @@ class GracefulLeave:
     Attributes:
         has_started: Whether the departure has started.
         is_finished: Whether the departure is complete.
-        is_acknowledged: Whether a neighbour has confirmed receipt of all our broadcasts.
+        is_acknowledged: Whether the handoff is complete. Once a peer with a data directory has finished, only its own
+            broadcasts count.
         is_hurried: Whether the user has ended the wait. It may be set between turns, and before the start.
         is_waiting: Whether the departure waits for the `handoff`, `responses` or `directs`, however long they take.
         waited_at: When that was last checked.
@@ -162,7 +163,6 @@ class GracefulLeave:
     membership: Membership
     links: LinkManager
     overlay: Overlay
-    spread: EagerPush
     flood: MembershipFlood
     handoff: Handoff
     responses: ResponseDrain
@@ -175,7 +175,6 @@ class GracefulLeave:
     waited_at: float = 0.0
     discarded: int = 0
     unconfirmed: int = 0
-    _is_volatile: bool = False
     _prepared_at: float = inf
     _prepared_links: list[Link] = attrs.field(factory=list)
     """The neighbour links at that time."""
@@ -183,8 +182,6 @@ class GracefulLeave:
     _deadline: float = inf
     """When to finish, unless the departure is waiting."""
     _notice_at: float = inf
-    _pinged: dict[Link, None] = attrs.field(factory=dict)
-    """The neighbours that have been pinged to confirm receipt of all our bundles."""
 
     def prepare(self) -> None:
         """Ping the neighbours ahead of the start. If all stay silent until then, that time counts as waiting."""
@@ -201,7 +198,6 @@ class GracefulLeave:
         """
         now, timeout = self.turn.now, self.turn.config.leave_timeout
         self.has_started = True
-        self._is_volatile = is_volatile
         self._started_at = now
         self._notice_at = now + timeout
         links = [*self._prepared_links, *self.overlay.active.values()]
@@ -209,9 +205,7 @@ class GracefulLeave:
         silent_since = now if has_heard else min(now, self._prepared_at)
         idle_since = min(now, max(silent_since, now + _MIN_WAIT - timeout))
         self._deadline = idle_since + timeout
-        self.handoff.antientropy.announce_leaving(is_comparing=is_volatile)
-        if is_volatile:
-            self.handoff.start(idle_since, silent_since)
+        self.handoff.start(idle_since, silent_since, is_volatile)
         self._poll()
 
     def review(self) -> None:
@@ -219,10 +213,9 @@ class GracefulLeave:
         if self.membership.own.state == LEFT or self.is_finished:
             return
         handoff = self.handoff
-        if self._is_volatile:
-            handoff.review()
-            self.is_acknowledged = handoff.state is HandoffState.COMPLETE
-        if is_handing_off := handoff.is_pending and not handoff.failure:
+        handoff.review()
+        self.is_acknowledged = handoff.state is HandoffState.COMPLETE
+        if is_handing_off := handoff.is_volatile and handoff.is_pending and not handoff.failure:
             self._deadline = self.turn.now + self.turn.config.leave_timeout
         if self.is_acknowledged:
             self.responses.review()
@@ -259,9 +252,7 @@ class GracefulLeave:
         overlay.set_leaving(bool(overlay.active))
         has_hope = bool(overlay.active) or (self._needs_neighbour and overlay.search())
         has_hope |= handoff.is_redialling
-        if not self._is_volatile:
-            self._request_acknowledgement()
-        elif not handoff.failure:
+        if not handoff.failure:
             handoff.poll(has_hope)
         self.responses.review()
         self.review()
@@ -276,18 +267,8 @@ class GracefulLeave:
     @property
     def _needs_neighbour(self) -> bool:
         """Whether a dial is worth waiting for. One to a departed peer is not, unless we may have something for it."""
-        has_bundles = self._is_volatile or bool(self.handoff.backlog.bundles.unconfirmed_streams())
+        has_bundles = self.handoff.is_volatile or bool(self.handoff.backlog.bundles.unconfirmed_streams())
         return self.overlay.own in self.membership.entries and (has_bundles or self.membership.living > 0)
-
-    def _request_acknowledgement(self) -> None:
-        """Ping each neighbour that has been sent all our bundles."""
-        for flow in self.spread.flows.values():
-            if flow.live and self.spread.has_sent_all(flow) and flow.link not in self._pinged:
-                self._pinged[flow.link] = None
-                self.links.pings.ping(flow.link, self._on_acknowledged)
-
-    def _on_acknowledged(self) -> None:
-        self.is_acknowledged = True
 
     def _announce_departure(self) -> None:
         """Announce the departure, and wait for a neighbour to acknowledge it."""
@@ -314,6 +295,7 @@ class GracefulLeave:
         if not self.is_finished:
             self.is_finished = True
             self.is_waiting = False
+            self.is_acknowledged |= not self.handoff.is_volatile and self.handoff.has_passed_on_own
             self.handoff.finish()
             self.discarded = self.handoff.count_messages()
             self.unconfirmed = self.handoff.count_messages(with_unstored=False)
