@@ -1,12 +1,13 @@
-"""Peers without a data directory leave with their last messages unsent. `tests.sim.leave_fuzz` runs more plans."""
+"""Peers leave with their last messages unsent. `tests.sim.leave_fuzz` runs more plans."""
 
+import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.released import PREVIOUS
 from tests.released.peers import old_core_class
 from tests.scale import sized
 from tests.sim.leave_fuzz import departed_validity, generate_plan, leave_together, on_one_line, play, reported, restart
-from twisted_p2p.core.config import LAN
+from twisted_p2p.core.config import LAN, TEST
 from twisted_p2p.sim.invariants import settles
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.scenario_helpers import broadcast_from, build
@@ -167,6 +168,39 @@ class LeaversTests(SynchronousTestCase):
             victim.kill()
             self.assertEqual(settles(world, 300, step=2), [], seed)
             self.assert_delivered([leaver])
+
+
+class StalledNetworkTests(SynchronousTestCase):
+    """Senders with and without a data directory leave while the peers that stay are repeatedly stalled."""
+
+    SIZES = (200_000, 10, 10, 40_000, 5_000, 200_000, 20_000, 10, 200_000)
+
+    def send_and_leave(self, peer, is_volatile):
+        world, at = peer.world, peer.world.rng.uniform(0, 0.2)
+        for size in self.SIZES:
+            at += world.rng.uniform(0, 0.15) if size > 10_000 else 0.002
+            world.callLater(at, broadcast_from, [peer], 1, "x" * size)
+        world.callLater(at + 0.002, peer.leave, is_volatile)
+
+    def stall_repeatedly(self, peer):
+        world, at = peer.world, 0.0
+        for _ in range(4):
+            world.callLater(at := at + world.rng.uniform(0, 0.3), peer.freeze)
+            world.callLater(at := at + world.rng.uniform(0, 0.6), peer.thaw)
+
+    def test_peers_that_stay_get_every_message(self):
+        for seed in range(sized(30, 300)):
+            world = World(seed, attrs.evolve(TEST, leave_timeout=20, ping_timeout=20), latency=(0.03, 0.032))
+            peers = build(world, 5)
+            for peer in peers:
+                world.shape(peer, 2_000_000)
+            staying, leavers = peers[:3], peers[3:]
+            for peer in staying:
+                self.stall_repeatedly(peer)
+            self.send_and_leave(leavers[0], is_volatile=seed % 2 == 0)
+            self.send_and_leave(leavers[1], is_volatile=False)
+            world.run(10)
+            self.assertEqual([len(peer.received) for peer in staying], [2 * len(self.SIZES)] * 3, seed)
 
 
 class ReleasedPeer(SimPeer):

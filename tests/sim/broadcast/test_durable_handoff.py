@@ -80,7 +80,7 @@ class DurableHandoffTests(SynchronousTestCase):
         self.assert_received(server, 10)
 
     def test_departure_is_acknowledged_although_the_bundles_of_another_leaver_remain(self):
-        _, [sender, other] = self.network(3, rate=32_000)
+        _, [sender, other] = self.network(3, rate=125_000)
         broadcast_from([other])
         self.world.run(2 * LAN.sync_interval)
         broadcast_from([sender], 10, LARGE)
