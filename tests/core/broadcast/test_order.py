@@ -310,15 +310,17 @@ class OwnStreamTests(SynchronousTestCase):
         self.assertEqual(wire.predecessors_of(epoch, 1, self.first_bundle().messages), {self.epoch: 3})
         self.assertNotIn(b"after", self.stage.log.read((OWN, epoch), 2, 1)[0])
 
-    def test_leaving_waits_until_a_neighbour_has_been_sent_the_earlier_stream(self) -> None:
+    def test_leaving_waits_until_a_neighbour_has_the_earlier_stream(self) -> None:
         """The neighbour holds back the new stream until then, and would lose it with the link."""
         self.restart(is_whole=False)
         line = self.stage.befriend(Puppet(0x10), (OWN, self.epoch, 1))
         self.stage.broadcast("c")
         self.stage.leave()
+        line.send(wire.Positions([(*self.stage.core.eager_push.own, 2)], []))
         self.stage.pass_time(0.2)
         self.assertFalse(self.stage.core.leaving.is_acknowledged)
         line.send(wire.Graft([(OWN, self.epoch, 1)]))
+        line.send(wire.Positions([(OWN, self.epoch, 3)], []))
         self.stage.pass_time(0.2)
         self.assertTrue(self.stage.core.leaving.is_acknowledged)
 
