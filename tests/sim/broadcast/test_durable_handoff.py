@@ -109,3 +109,25 @@ class DurableHandoffTests(SynchronousTestCase):
             broadcast_from(self.world.peers, 3)
             self.assertLess(self.leave(self.world.peers), 1)
             self.assertTrue(all(is_leave_acknowledged(peer.core) for peer in self.world.peers))
+
+    def test_silent_neighbour_that_has_everything_delays_the_stop_by_one_second(self):
+        server, site = self.network(3)
+        broadcast_from(site)
+        self.world.run(4 * LAN.sync_interval)
+        server.freeze()
+        self.assertTrue(1 < self.leave(site) < 1.5)
+
+    def test_member_that_has_been_declared_failed_does_not_delay_the_stop(self):
+        server, site = self.network(3)
+        server.freeze()
+        broadcast_from(site)
+        self.world.run(40)
+        self.assertFalse(site[0].core.membership.is_alive(server.peer))
+        self.assertLess(self.leave(site), 0.5)
+
+    def test_departure_is_acknowledged_if_only_a_leaving_neighbour_has_confirmed_the_bundles_in_time(self):
+        server, site = self.network(3)
+        server.freeze()
+        broadcast_from(site)
+        self.assertAlmostEqual(self.leave(site), LAN.leave_timeout, places=1)
+        self.assertEqual([is_leave_acknowledged(peer.core) for peer in site], [True, True])

@@ -15,7 +15,7 @@ In `PENDING`, a peer waits until `give_up_reason` or the stall timer returns a `
 
 A peer with a data directory loses nothing by leaving, but the network would lack its bundles until its next start,
 which may be far off. It therefore passes on the streams whose origins do not stay, including its own. It waits for at
-most `leave_timeout` in any state, awaits no neighbour's restart, and reports no loss.
+most `leave_timeout` in any state, does not wait for a failed or restarting member, and reports no loss.
 
 A neighbour's bundles, receipts and earlier comparisons count as evidence of its positions too. A neighbour that has
 started in the last two minutes, and later than this peer, does not confirm what another neighbour lacked when its link
@@ -177,8 +177,8 @@ class Handoff:
 
     @property
     def has_passed_on_own(self) -> bool:
-        """Whether a neighbour has responded since the start, and none of our own bundles is pending."""
-        return bool(self._answered) and all(origin != self.push.own[0] for origin, _ in self._pending)
+        """Whether a neighbour has responded since the start, and other peers have confirmed all our own bundles."""
+        return bool(self._answered) and not self._unconfirmed()
 
     def start(self, started_at: float, silent_since: float, is_volatile: bool) -> None:
         """Select the bundles to wait for, and query all neighbours. Idle time counts from `started_at`."""
@@ -262,6 +262,8 @@ class Handoff:
             with_leavers: If no such neighbour is connected, include what the leaving neighbours will not pass on.
         """
         staying = self._holders(is_leaving=False)
+        if not self.is_volatile:
+            staying = [each for each in staying if self.copies.stays(each.link.peer)]  # A failed one can catch up.
         if connected := [each for each in staying if each.link.is_neighbour]:
             return self._missing(staying, connected)
         unspread = self._missing(self._holders(is_leaving=True), []) if with_leavers else {}
@@ -355,6 +357,9 @@ class Handoff:
         staying = self._holders(is_leaving=False)
         if answered := [each for each in staying if each.link.is_neighbour and each.link in self._answered]:
             return not self._missing(staying, answered)
+        if self._answered and not self.is_volatile:
+            # A silent neighbour is known to have the bundles. Should it fail, our log still has them.
+            return all(self.copies.is_leaving(link) or self._is_silent(link) for link in self.overlay.active.values())
         has_searched = self.search.state is not SearchState.NOT_STARTED and bool(self._holders(is_leaving=True))
         return (bool(self.overlay.active) or has_searched) and self._are_all_leaving()
 
@@ -381,6 +386,7 @@ class Handoff:
         now = self.turn.now
         self._query_neighbours()
         if not self.is_pending:
+            self._reviewed = -1  # A neighbour may have fallen silent.
             return
         if self._is_attended():
             self._attended_at = now

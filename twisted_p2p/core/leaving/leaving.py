@@ -1,9 +1,9 @@
 """Graceful departure: ensures that our messages and responses have arrived, and that a neighbour knows of it.
 
-A peer with a data directory waits for its messages for at most `leave_timeout`, and reports none of them as lost.
-Otherwise, the wait for confirmations ends as follows:
+The wait for confirmations ends as follows:
 
-- While messages or responses keep being confirmed, however slowly, it lasts until all are.
+- While messages or responses keep being confirmed, however slowly, it lasts until all are. The exception is the
+  messages of a peer with a data directory, which waits for them for at most `leave_timeout`, and never warns of them.
 - A `timeout`, as from `p2p leave --timeout`, ends it after that many seconds, but not before `_MIN_WAIT`.
 - A Ctrl-C during the wait, or a second SIGTERM, ends it at once. A signal within a second of the stop request (at most
   `leave_timeout`) counts as a copy of that request, and is ignored.
