@@ -502,6 +502,15 @@ class StayingNeighbourTests(SynchronousTestCase):
         self.server.send(wire.Positions([(*self.stream, 4)], []))
         self.assertEqual(self.outcome_after(0.2), (True, 0))
 
+    def test_peer_with_a_data_directory_waits_only_for_the_recent_bundles_of_a_leaving_origin(self) -> None:
+        """The server may never take them, for example because its validator rejects them."""
+        for age, is_finished in ((0, False), (CONFIG.paused_timeout + 1, True)):
+            self.setUp()
+            self.server.drain()
+            self.stage.pass_time(age)
+            self.stage.leave()
+            self.assertEqual(self.outcome_after(1), (is_finished, 0))
+
     def test_warning_counts_the_bundles_of_a_leaving_origin(self) -> None:
         self.stage.leave(is_volatile=True)
         self.server.send(wire.Positions([(*self.stream, 2)], []))

@@ -131,3 +131,16 @@ class DurableHandoffTests(SynchronousTestCase):
         broadcast_from(site)
         self.assertAlmostEqual(self.leave(site), LAN.leave_timeout, places=1)
         self.assertEqual([is_leave_acknowledged(peer.core) for peer in site], [True, True])
+
+    def test_open_link_to_a_failed_member_does_not_hide_the_departure_from_a_distant_peer(self):
+        server, site = self.network(12)
+        distant = [peer for peer in site if server.peer not in peer.core.overlay.active]
+        hung = max(site, key=lambda peer: sum(peer.peer in each.core.overlay.active for each in distant))
+        hung.freeze()
+        self.world.run_until(lambda: not any(each.core.membership.is_alive(hung.peer) for each in distant), 60)
+        leavers = [peer for peer in site if peer is not hung]
+        self.assertTrue(any(hung.peer in peer.core.overlay.active for peer in leavers))
+        broadcast_from(leavers)
+        self.leave(leavers)
+        self.world.run(25)
+        self.assertEqual({server.core.membership.entries[peer.peer].record.state for peer in leavers}, {"left"})

@@ -14,8 +14,9 @@ In `PENDING`, a peer waits until `give_up_reason` or the stall timer returns a `
 `UnsentAtLeave`. In `CHECKING`, it waits for at most `leave_timeout`. In `COMPLETE`, it announces its departure.
 
 A peer with a data directory loses nothing by leaving, but the network would lack its bundles until its next start,
-which may be far off. It therefore passes on the streams whose origins do not stay, including its own. It waits for at
-most `leave_timeout` in any state, does not wait for a failed or restarting member, and reports no loss.
+which may be far off. It therefore passes on its own streams, and those that have advanced in the last two minutes and
+whose origins do not stay. It waits for at most `leave_timeout` in any state, does not wait for a failed or restarting
+member, and reports no loss.
 
 A neighbour's bundles, receipts and earlier comparisons count as evidence of its positions too. A neighbour that has
 started in the last two minutes, and later than this peer, does not confirm what another neighbour lacked when its link
@@ -186,8 +187,7 @@ class Handoff:
         self._started_at, self._silent_since, self.is_volatile = started_at, silent_since, is_volatile
         self.copies.keeps_former = True
         self.antientropy.announce_leaving(is_volatile)
-        streams = (stream for stream in positions.streams() if is_volatile or not self.copies.stays(stream[0]))
-        self._ends = {stream: positions.of(stream) for stream in streams}
+        self._ends = {stream: positions.of(stream) for stream in self._select_streams()}
         for stream in bundles.streams():
             first = bundles.unconfirmed.get(stream, positions.of(stream))
             self._starts[stream] = min([first, *(flow.follows_from.get(stream, 1) for flow in flows)])
@@ -197,6 +197,15 @@ class Handoff:
         if is_volatile and self._unconfirmed() and not self.overlay.active:
             self._has_redialled = True
             self.redial.dial_before_stop()
+
+    def _select_streams(self) -> list[Stream]:
+        """Return the streams to pass on. An old stream that the neighbours refuse must not delay every restart."""
+        streams = [*self.push.positions.streams()]
+        if self.is_volatile:
+            return streams
+        recent = self.backlog.log.history(self.turn.now, self.turn.config.paused_timeout, None)
+        orphaned = {stream for stream in recent if not self.copies.stays(stream[0])}
+        return [stream for stream in streams if stream in orphaned or stream[0] == self.push.own[0]]
 
     @property
     def is_redialling(self) -> bool:
@@ -347,7 +356,9 @@ class Handoff:
     def _may_be_unspread(self) -> bool:
         """Return whether a distant member may lack recent bundles. Its own neighbours may have left them to us."""
         is_recent = self.copies.accepted_at > self._started_at - self.turn.config.paused_timeout
-        return is_recent and bool(self._holders(is_leaving=True)) and self._are_all_leaving()
+        # A failed member's link may still be open.
+        living = (link for link in self.overlay.active.values() if self.copies.membership.is_alive(link.peer))
+        return is_recent and bool(self._holders(is_leaving=True)) and all(map(self.copies.is_leaving, living))
 
     def _are_all_leaving(self) -> bool:
         return all(map(self.copies.is_leaving, self.overlay.active.values()))
