@@ -313,6 +313,26 @@ class HandoffTests(SynchronousTestCase):
         self.neighbour_leaves()
         self.assertEqual(self.refuse_dials(2), 4)
 
+    def test_peer_with_a_data_directory_does_not_await_a_restart(self) -> None:
+        self.line.congest()
+        self.stage.broadcast("m")
+        self.stage.leave()
+        self.neighbour_leaves()
+        self.assertEqual((self.refuse_dials(0.2), self.stage.finished, self.stage.unsent), (0, True, []))
+
+    def test_peer_with_a_data_directory_is_not_acknowledged_by_a_neighbour_that_only_answers_pings(self) -> None:
+        self.stage.broadcast("m")
+        self.stage.leave()
+        self.assert_finishes_after(LAN.leave_timeout)
+        self.assertFalse(self.stage.core.leaving.is_acknowledged)
+
+    def test_peer_with_a_data_directory_does_not_wait_for_the_bundles_of_an_origin_that_stays(self) -> None:
+        origin = self.stage.befriend(Puppet(0x20))
+        origin.answers = False
+        origin.send_lines(origin.puppet.bundle(1))
+        self.stage.leave()
+        self.assert_finishes_after(LAN.leave_linger)
+
     def test_restart_is_awaited_although_another_leaving_neighbour_has_the_messages(self) -> None:
         other = self.stage.befriend(Puppet(0x20))
         other.send(wire.Roots(self.stage.core.membership.digest.root(), "0" * 16, True, True))
@@ -502,14 +522,30 @@ class StayingNeighbourTests(SynchronousTestCase):
         self.server.send(wire.Positions([(*self.stream, 4)], []))
         self.assertEqual(self.outcome_after(0.2), (True, 0))
 
-    def test_peer_with_a_data_directory_waits_only_for_the_recent_bundles_of_a_leaving_origin(self) -> None:
+    def test_only_a_peer_without_a_data_directory_waits_for_the_old_bundles_of_a_leaving_origin(self) -> None:
         """The server may never take them, for example because its validator rejects them."""
-        for age, is_finished in ((0, False), (CONFIG.paused_timeout + 1, True)):
+        old = CONFIG.paused_timeout + 1
+        for age, is_volatile, is_finished in ((0, False, False), (old, False, True), (old, True, False)):
             self.setUp()
             self.server.drain()
             self.stage.pass_time(age)
-            self.stage.leave()
+            self.stage.leave(is_volatile)
             self.assertEqual(self.outcome_after(1), (is_finished, 0))
+
+    def test_peer_with_a_data_directory_waits_for_its_own_old_bundles_that_only_a_leaving_neighbour_has(self) -> None:
+        self.server.drain()
+        self.stage.broadcast("a")
+        self.ann.send(wire.Positions([(*self.stage.core.eager_push.own, 2)], []))
+        self.stage.pass_time(CONFIG.paused_timeout + 1)
+        self.stage.leave()
+        self.assertEqual(self.outcome_after(1), (False, 0))
+        self.server.send(wire.Positions([(*self.stage.core.eager_push.own, 2)], []))
+        self.assertEqual(self.outcome_after(0.2), (True, 0))
+
+    def test_stop_that_discards_the_bundles_of_another_origin_is_not_acknowledged(self) -> None:
+        self.stage.leave(is_volatile=True)
+        self.assertEqual(self.outcome_after(CONFIG.paused_timeout + 1), (True, 3))
+        self.assertFalse(self.stage.core.leaving.is_acknowledged)
 
     def test_warning_counts_the_bundles_of_a_leaving_origin(self) -> None:
         self.stage.leave(is_volatile=True)

@@ -142,6 +142,7 @@ class LeavingTests(SynchronousTestCase):
         self.assertFalse(self.stage.finished)
         self.stage.pass_time(0.02)
         self.check_finished()
+        self.assertFalse(self.stage.core.leaving.is_acknowledged)
 
     def test_departure_finishes_when_the_last_notified_neighbour_disconnects(self) -> None:
         self.stage.leave()

@@ -101,6 +101,14 @@ class LastNeighbourTests(RedialCase):
         self.stage.leave(is_volatile=True)
         self.assertEqual((self.hosts(self.stage.take_dials()), self.stage.finished), ([SERVER.address[0]], False))
 
+    def test_stop_with_a_data_directory_does_not_redial_for_unsent_messages(self):
+        self.leave(self.choose(SERVER))
+        for dial in self.redial():
+            self.stage.fail(dial)
+        self.stage.broadcast("result")
+        self.stage.leave()
+        self.assertEqual((self.stage.take_dials(), self.stage.finished), ([], True))
+
     def test_stop_without_unsent_messages_does_not_wait_for_a_redial(self):
         self.leave(self.choose(SERVER))
         self.assertEqual(len(self.redial()), 1)

@@ -144,3 +144,11 @@ class DurableHandoffTests(SynchronousTestCase):
         self.leave(leavers)
         self.world.run(25)
         self.assertEqual({server.core.membership.entries[peer.peer].record.state for peer in leavers}, {"left"})
+
+    def test_member_that_has_left_with_its_log_does_not_delay_the_last_peers(self):
+        server, [sender, other] = self.network(3)
+        self.leave([server])
+        broadcast_from([sender])
+        self.world.run(1)
+        self.assertLess(self.leave([sender], [other]), 0.5)
+        self.assertIs(sender.core.leaving.handoff.failure, None)
