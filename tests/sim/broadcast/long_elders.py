@@ -114,7 +114,7 @@ class ChoiceTests(GrownCase):
 
     def test_members_behind_nat_do_not_count_as_elders(self):
         asked = []
-        for seed in range(9):
+        for seed in range(27):
             self.setUp()
             self.world = VersionedWorld(seed)
             hub = self.start()
@@ -125,7 +125,8 @@ class ChoiceTests(GrownCase):
             self.retire(hub)
             self.assert_complete(new := self.join())
             asked.append(self.asked(new))
-        self.assertLessEqual(sum(count > 3 for count in asked), 3, asked)  # Some seeds make it ask a fourth elder.
+        # With about one seed in five, a fourth elder is asked.
+        self.assertLessEqual(sum(count > 3 for count in asked), len(asked) / 3, asked)
         self.assertLessEqual(max(asked), 4, asked)
 
     def test_no_elder_is_asked_if_more_than_two_neighbours_cover_the_age(self):
