@@ -15,8 +15,8 @@ QUIET = attrs.evolve(LAN, sync_interval=30.0, ping_interval=30.0, ping_timeout=9
 class StuckEagerLinkTests(SynchronousTestCase):
     """The sender is a leaf of the shared tree, and its only eager link takes no more data."""
 
-    def setUp(self):
-        self.world = World(0, QUIET, latency=(0.005, 0.02))
+    def setUp(self, config=QUIET):
+        self.world = World(0, config, latency=(0.005, 0.02))
         self.peers = build(self.world, 4)
         for _ in range(9):
             broadcast_from(self.peers)
@@ -49,6 +49,15 @@ class StuckEagerLinkTests(SynchronousTestCase):
         self.block(self.flows(self.sender, is_eager=False))
         self.send_slowly(4)
         self.assertEqual(self.sender.core.unsent(), 4)
+
+    def test_eager_link_falls_behind_by_at_most_a_quarter_of_the_log(self):
+        """Its neighbour may only be slow, and would get a gap."""
+        for limit in ({"retention_count": 40}, {"retention_bytes": 40 * ROUTED_MAX}):
+            self.setUp(attrs.evolve(QUIET, **limit))
+            self.send_slowly(10)
+            self.assertEqual(self.sender.core.unsent(), 0)
+            self.send_slowly(1)
+            self.assertEqual(self.sender.core.unsent(), 11)
 
     def test_route_does_not_count_beyond_a_bundle_that_it_has_not_carried(self):
         broadcast_from([self.sender], 1, "x" * ROUTED_MAX)
