@@ -542,6 +542,15 @@ class StayingNeighbourTests(SynchronousTestCase):
         self.server.send(wire.Positions([(*self.stage.core.eager_push.own, 2)], []))
         self.assertEqual(self.outcome_after(0.2), (True, 0))
 
+    def test_only_a_peer_with_a_data_directory_relies_on_a_silent_neighbour_that_has_everything(self) -> None:
+        for is_volatile in (False, True):
+            self.setUp()
+            self.server.drain()
+            self.server.send(wire.Positions([(*self.stream, 4)], []))
+            self.server.answers = False
+            self.stage.leave(is_volatile)
+            self.assertEqual(self.outcome_after(2), (not is_volatile, 0))
+
     def test_stop_that_discards_the_bundles_of_another_origin_is_not_acknowledged(self) -> None:
         self.stage.leave(is_volatile=True)
         self.assertEqual(self.outcome_after(CONFIG.paused_timeout + 1), (True, 3))

@@ -6,6 +6,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.released import PREVIOUS
 from tests.released.peers import old_core_class
 from tests.scale import sized
+from tests.sim.broadcast.test_durable_handoff import LATENCY, SiteCase
 from tests.sim.leave_fuzz import departed_validity, generate_plan, leave_together, on_one_line, play, reported, restart
 from twisted_p2p.core.config import LAN, TEST
 from twisted_p2p.sim.invariants import settles
@@ -13,17 +14,9 @@ from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.scenario_helpers import broadcast_from, build
 from twisted_p2p.sim.world import World
 
-LATENCY = (0.02, 0.022)
 
-
-class LeaversTests(SynchronousTestCase):
-    def network(self, peers, seed=0, rate=125_000):
-        """Return a server, and the other peers behind one line."""
-        self.world = World(seed, latency=LATENCY)
-        server, *site = build(self.world, peers)
-        self.world.run(6)
-        on_one_line(self.world, site, rate)
-        return server, site
+class LeaversTests(SiteCase):
+    rate = 125_000
 
     def assert_delivered(self, leavers):
         self.world.run(5)

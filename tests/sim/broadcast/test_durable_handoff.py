@@ -12,15 +12,20 @@ LATENCY = (0.02, 0.022)
 LARGE = "x" * 100_000
 
 
-class DurableHandoffTests(SynchronousTestCase):
-    def network(self, peers, seed=0, rate=0):
+class SiteCase(SynchronousTestCase):
+    rate = 0
+    """The default bytes per second of the site's line; 0 is unlimited."""
+
+    def network(self, peers, seed=0, rate=None):
         """Return a server, and the other peers behind one line."""
         self.world = World(seed, latency=LATENCY)
         server, *site = build(self.world, peers)
         self.world.run(6)
-        on_one_line(self.world, site, rate)
+        on_one_line(self.world, site, self.rate if rate is None else rate)
         return server, site
 
+
+class DurableHandoffTests(SiteCase):
     def leave(self, durable, volatile=()):
         """Let peers leave at once, and return the seconds until the last one has finished."""
         began, leavers = self.world.now, [*volatile, *durable]

@@ -50,9 +50,13 @@ class StuckEagerLinkTests(SynchronousTestCase):
         self.send_slowly(4)
         self.assertEqual(self.sender.core.unsent(), 4)
 
-    def test_eager_link_falls_behind_by_at_most_a_quarter_of_the_log(self):
+    def test_eager_link_falls_behind_by_at_most_half_of_the_senders_share_of_the_log(self):
         """Its neighbour may only be slow, and would get a gap."""
-        for limit in ({"retention_count": 40}, {"retention_bytes": 40 * ROUTED_MAX}):
+        for limit in (
+            {"retention_count": 40},
+            {"retention_bytes": 40 * ROUTED_MAX},
+            {"retention_count": 80, "retention_share": 0.25},
+        ):
             self.setUp(attrs.evolve(QUIET, **limit))
             self.send_slowly(10)
             self.assertEqual(self.sender.core.unsent(), 0)
